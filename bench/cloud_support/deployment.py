@@ -1,4 +1,4 @@
-"""A cluster with mTLS on the modelled devices, and the Go client's loads against its leader."""
+"""A cluster with mTLS on the modelled devices, and the Go client's loads against it."""
 
 import contextlib
 import json
@@ -33,9 +33,9 @@ class Deployment(contextlib.ExitStack):
         self.server, self.memory_mib = server, memory_mib
         self.disks: dict[Any, devices.Disk] = {}
         self.resources: dict[Any, contextlib.ExitStack] = {}
-        # The placeholder host only puts FAR into the certificate. `new_member` creates the real members.
-        placeholder = types.SimpleNamespace(address=devices.FAR, disk="")
-        self.cluster = clusters.Cluster(hosts=[placeholder], config=configs.Config(server.io, mtls=True))
+        # The placeholder hosts only put their addresses into the certificate. `new_member` creates the real members.
+        placeholders = [types.SimpleNamespace(address=link.far, disk="") for link in (devices.USUAL, devices.DISTANT)]
+        self.cluster = clusters.Cluster(hosts=placeholders, config=configs.Config(server.io, mtls=True))
         self.cluster.members.clear()
         self.enter_context(self.cluster.scratch)
         self.push(self.print_logs)
@@ -46,24 +46,24 @@ class Deployment(contextlib.ExitStack):
                 if member.process:
                     print(f"== {self.server.name} {member.name}\n{member.log()[-1500:]}", file=sys.stderr)
 
-    def new_member(self) -> Any:
-        """Returns a member that has not started. Peers reach it through the delayed link, and clients directly."""
+    def new_member(self, link: devices.Link = devices.USUAL) -> Any:
+        """Returns a member that has not started. Peers reach it through `link`, and clients directly."""
         resources = self.enter_context(contextlib.ExitStack())
         disk = resources.enter_context(devices.disk())
-        host = types.SimpleNamespace(address=devices.FAR, disk=disk.path, within=())
+        host = types.SimpleNamespace(address=link.far, disk=disk.path, within=())
         if self.memory_mib:
             group = resources.enter_context(groups.Group())
             group.limit(self.memory_mib << 20)
             host.within = group.within
         member = clusters.Member(self.cluster, self.server.binary, f"m{len(self.resources)}", self.server.flags, host)
-        member.client = member.endpoint = member.client.replace(devices.FAR, "127.0.0.1")
-        member.extra.append(f"--listen-peer-urls={member.peer.replace(devices.FAR, devices.NEAR)}")
+        member.client = member.endpoint = member.client.replace(link.far, "127.0.0.1")
+        member.extra.append(f"--listen-peer-urls={member.peer.replace(link.far, link.near)}")
         resources.callback(lambda: member.process and member.kill())
         self.disks[member], self.resources[member] = disk, resources
         return member
 
-    def start(self, size: int) -> None:
-        self.cluster.members += [self.new_member() for _ in range(size)]
+    def start(self, size: int, last_link: devices.Link = devices.USUAL) -> None:
+        self.cluster.members += [*(self.new_member() for _ in range(size - 1)), self.new_member(last_link)]
         for member in self.cluster.members:
             member.start("new", self.cluster.members)
         for member in self.cluster.members:
@@ -145,22 +145,23 @@ class Deployment(contextlib.ExitStack):
         if self.snapshots_sent() == sent_before:
             raise RuntimeError("the new member caught up without a snapshot; use more data")
 
-    def load_command(self, mode: str, **flags: float) -> list[str]:
+    def load_command(self, mode: str, members: Sequence[Any], **flags: float) -> list[str]:
         words = [f"--{name.replace('_', '-')}={value}" for name, value in flags.items()]
-        return [LOAD, f"--endpoint={self.leader.client}", *self.cluster.client_flags(), *words, mode]
+        return [LOAD, f"--endpoints={','.join(member.client for member in members)}", *self.cluster.client_flags(), *words, mode]
 
     def fill(self, size: int, **flags: float) -> None:
-        subprocess.run(self.load_command("fill", bytes=size, **flags), check=True, timeout=300)
+        subprocess.run(self.load_command("fill", [self.leader], bytes=size, **flags), check=True, timeout=300)
 
     def outgrow_raft_log(self) -> None:
         """Writes enough tiny entries that a new member needs a snapshot, without changing the servers' flags."""
         self.fill(ENTRIES_FOR_SNAPSHOT, value_size=1, batch=1, live=0, clients=128)
 
     @contextlib.contextmanager
-    def load(self, mode: str, **flags: float) -> Iterator[dict[str, Any]]:
-        """Runs a load during the `with` block. The dictionary holds its results afterwards."""
+    def load(self, mode: str, members: Sequence[Any] = (), /, **flags: float) -> Iterator[dict[str, Any]]:
+        """Runs a load during the `with` block, by default at all members. The dictionary holds its results afterwards."""
         results: dict[str, Any] = {}
-        with servers.popen(self.load_command(mode, **flags), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        command = self.load_command(mode, members or self.cluster.members, **flags)
+        with servers.popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
             try:
                 if not process.stdout.readline():
                     raise RuntimeError("the load did not start")

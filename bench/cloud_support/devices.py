@@ -16,14 +16,22 @@ from typing import NamedTuple
 
 from .harness import hosts, waiting
 
-# A socket that listens on NEAR is also reachable, through the delayed link, at the same port of FAR.
-NEAR, FAR = "10.9.0.1", "10.9.0.2"
-RTT_MS = 1
 MB = 1_000_000
 # From linux/loop.h.
 LOOP_CTL_ADD, LOOP_CTL_REMOVE = 0x4C80, 0x4C81
 # Like an EBS volume: no volatile write cache, and at most 256 KiB per operation.
 QUEUE_SETTINGS = {"write_cache": "write through", "max_sectors_kb": "256", "scheduler": "none", "read_ahead_kb": "128"}
+
+
+class Link(NamedTuple):
+    """A socket that listens on `near` is also reachable, with the link's delay, at the same port of `far`."""
+
+    name: str
+    near: str
+    far: str
+
+
+USUAL, DISTANT = Link("usual", "10.9.0.1", "10.9.0.2"), Link("distant", "10.9.1.1", "10.9.1.2")
 
 
 class Model(NamedTuple):
@@ -78,13 +86,13 @@ def emulator(kind: str, name: str) -> Iterator[Shared]:
 
 
 @contextlib.contextmanager
-def link() -> Iterator[None]:
-    with emulator("link", "far") as shared:
-        shared.limit(Model(latency_ms=RTT_MS / 2))
+def delayed(link: Link, rtt_ms: float) -> Iterator[Shared]:
+    with emulator("link", link.name) as shared:
+        shared.limit(Model(latency_ms=rtt_ms / 2))
         hosts.run("ip", "link", "set", "lo", "up")
-        hosts.run("ip", "address", "add", NEAR, "peer", FAR, "dev", "far")
-        hosts.run("ip", "link", "set", "far", "up", "mtu", "9000", "txqueuelen", "20000")
-        yield
+        hosts.run("ip", "address", "add", link.near, "peer", link.far, "dev", link.name)
+        hosts.run("ip", "link", "set", link.name, "up", "mtu", "9000", "txqueuelen", "20000")
+        yield shared
 
 
 @contextlib.contextmanager
@@ -162,8 +170,8 @@ def median_ms(action: Callable[[], object], count: int) -> float:
 
 def measure_rtt_ms() -> float:
     with (
-        socket.create_server((NEAR, 0)) as listener,
-        socket.create_connection((FAR, listener.getsockname()[1]), timeout=5) as client,
+        socket.create_server((USUAL.near, 0)) as listener,
+        socket.create_connection((USUAL.far, listener.getsockname()[1]), timeout=5) as client,
         listener.accept()[0] as server,
     ):
         server.settimeout(5)

@@ -5,13 +5,14 @@ import bisect
 import collections
 import contextlib
 import functools
+import itertools
 import math
 import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypedDict
 
 from .deployment import Deployment, Server
-from .devices import MB, Model, await_quiet
+from .devices import DISTANT, MB, Model, await_quiet, delayed
 from .harness import servers, waiting
 
 Options = argparse.Namespace
@@ -22,6 +23,8 @@ Operation = Iterator[Callable[[], bool]]
 LIVE_FOR_COMPACTION, LIVE_FOR_DEFRAG = 45, 90
 FILL_VALUE_BYTES = 4000
 MAX_REPETITIONS = 5
+# What the part `uneven` adds to the latency of a slow disk, and to the RTT of a distant member.
+SLOWER_MS, FARTHER_MS = 60, 30
 
 
 class Row(NamedTuple):
@@ -124,7 +127,8 @@ def latency(server: Server, model: Model, options: Options) -> Iterator[Row]:
     with Deployment(server) as deployment:
         deployment.start(3)
         quiet_bytes_per_second = 0.0
-        for name, phase in PHASES.items():
+        for name in dict.fromkeys(["quiet", *options.phases]):
+            phase = PHASES[name]
             samples: dict[str, list[Sample]] = collections.defaultdict(list)
             durations: list[float] = []
             is_finished, written = True, 0
@@ -149,6 +153,42 @@ def latency(server: Server, model: Model, options: Options) -> Iterator[Row]:
             yield Row(f"{name}: mean duration, s", sum(durations) / len(durations), 1, not is_finished)
             for kind in ("put", "get", "watch"):
                 yield from latency_rows(f"{name}: {kind}", samples[kind])
+
+
+def uneven(server: Server, model: Model, options: Options) -> Iterator[Row]:
+    slow = model._replace(latency_ms=model.latency_ms + SLOWER_MS)
+    hung = model._replace(latency_ms=1000 * (options.seconds + 1))
+    # The disks of the leader, the first follower and the second one, and the additional RTT of the second one.
+    conditions = {
+        "even": (model, model, model, 0),
+        "slow leader": (slow, model, model, 0),
+        "slow follower": (model, model, slow, 0),
+        "slow followers": (model, slow, slow, 0),
+        "distant follower": (model, model, model, FARTHER_MS),
+        "hung follower": (model, model, hung, 0),
+        "hung followers": (model, hung, hung, 0),
+    }
+    with delayed(DISTANT, options.rtt_ms) as link, Deployment(server) as deployment:
+        deployment.start(3, DISTANT)
+        members = dict(zip(("leader", "follower 1", "follower 2"), deployment.cluster.members))
+        for name, (*disks, farther_ms) in conditions.items():
+            deployment.cluster.let_lead(members["leader"])
+            deployment.throttle(model)
+            with contextlib.ExitStack() as loads:
+                # Only the connections to that member are delayed, so they take the whole additional RTT in one direction.
+                link.limit(Model(latency_ms=options.rtt_ms / 2 + farther_ms))
+                for member, disk in zip(members.values(), disks):
+                    deployment.disks[member].device.limit(disk)
+                results = {
+                    role: loads.enter_context(deployment.load("open", [member], rate=options.rate / 3, seed=seed))
+                    for seed, (role, member) in enumerate(members.items())
+                }
+                time.sleep(options.seconds)
+                deployment.unthrottle()
+
+            for role, kind in itertools.product(members, ("put", "get")):
+                rows = latency_rows(f"{name}: {kind} at {role}", results[role][kind])
+                yield from (row for row in rows if not row.label.endswith(("max, ms", "samples")))
 
 
 def pause_during(deployment: Deployment, name: str, command: list[str], options: Options) -> Iterator[Row]:
@@ -252,6 +292,7 @@ class Part(NamedTuple):
 
 PARTS = {
     "latency": Part(latency, "3 members, {latency_mb} MB, {rate} puts of {value_size} B and {rate} gets per second", ("gp3", "slow")),
+    "uneven": Part(uneven, "3 members, {rate} puts and {rate} gets per second, a third at each"),
     "pauses": Part(pauses, "1 member, live data at 75 % of a {memory_mib} MiB memory limit"),
     "defrag": Part(defrag, "1 idle member, {data_mb} MB"),
     "join": Part(join, "a new member receives {data_mb} MB"),

@@ -49,6 +49,13 @@ pub struct RunTarget {
     pub threads: u32,
 }
 
+impl RunTarget {
+    /// The endpoints of a thread's connections. Thread `n` starts at endpoint `n`, and continues round-robin.
+    pub fn endpoints_of(&self, thread: u32) -> impl Iterator<Item = &ServerEndpoint> {
+        self.endpoints.iter().cycle().skip(thread as usize)
+    }
+}
+
 /// A progress event of a run.
 pub enum RunEvent {
     /// The servers are being queried for their versions or their existing keys.
@@ -235,8 +242,7 @@ impl RunContext<'_> {
         roles: Vec<ConnectionUse>,
         make: impl Fn(&ServerEndpoint) -> H,
     ) -> Vec<(H, ConnectionUse)> {
-        // Thread `n` starts at endpoint `n`, and continues round-robin.
-        let endpoints = self.target.endpoints.iter().cycle().skip(share.thread as usize);
+        let endpoints = self.target.endpoints_of(share.thread);
         endpoints.zip(roles).map(|(endpoint, role)| (make(endpoint), role)).collect()
     }
 

@@ -151,7 +151,12 @@ pub fn loads(scenario: &Scenario) -> Vec<PlannedLoad<'_>> {
         add("churn", &churn.common(), make);
     }
     for compact in &scenario.compact {
-        add("compact", &compact.common(), Box::new(|_, picker, _| Box::new(CompactLoad::new(picker))));
+        let is_physical = compact.physical;
+        add(
+            "compact",
+            &compact.common(),
+            Box::new(move |_, picker, _| Box::new(CompactLoad::new(picker, is_physical))),
+        );
     }
     loads.iter_mut().for_each(|load| load.is_fresh = load.request == "connect");
     loads

@@ -242,7 +242,11 @@ loads! {
     /// Transactions that create a key if it is absent, and delete it otherwise.
     Churn {}
     /// Compactions of the whole store, each at the revision that was current at the previous one.
-    Compact {}
+    Compact {
+        /// True if a request ends only once the old versions are gone.
+        #[serde(default)]
+        physical: bool,
+    }
 }
 
 /// The default for [`Txn::puts`] and [`Lease::keys_per_lease`].

@@ -5,7 +5,8 @@ use serde_derive::Serialize;
 use super::SuiteSettings;
 use super::certificates::KeyAlgorithm;
 use super::measure::{
-    RowValues, ServerUnderTest, beside, clients, cold, fan_out, greedy, loads, rates, repair, store,
+    RowValues, ServerUnderTest, beside, clients, cold, distant, fan_out, greedy, loads, rates, repair,
+    scenarios, store,
 };
 use super::servers::{ClusterLayout, TransportSecurity};
 use crate::compare::QuantityKind;
@@ -118,10 +119,10 @@ macro_rules! measurements {
     (@floor $floor:path) => { Some($floor) };
 }
 
-/// Runs a load against the leader. The floor can run the same load.
-macro_rules! at_leader {
+/// Runs a load against all members. The floor can run the same load.
+macro_rules! at_all_members {
     ($load:path) => {
-        |subject| $load(&subject.leader()?, subject.settings)
+        |subject| $load(&subject.members()?, subject.settings)
     };
 }
 
@@ -143,20 +144,20 @@ pub const GROUPS: &[MeasurementGroup] = &[
     MeasurementGroup {
         title: "Fixed request rates",
         measurements: measurements! {
-            at_leader!(rates::get), EachRound {
+            at_all_members!(rates::get), EachRound {
                 "open-get-p50", Microseconds, "get latency p50, 1 member, 1,000/s";
                 "open-get-p99", Microseconds, "get latency p99, 1 member, 1,000/s";
             } => rates::get;
-            at_leader!(rates::put), EachRound {
+            at_all_members!(rates::put), EachRound {
                 "open-put-p50", Microseconds, "put latency p50, 1 member, 1,000/s";
                 "open-put-p99", Microseconds, "put latency p99, 1 member, 1,000/s";
             } => rates::put;
             rates::put_cpu, EachRound { "open-put-cpu", Microseconds, "CPU per put, 1 member, 1,000/s"; }
-            at_leader!(rates::busy_put), EachRound {
+            at_all_members!(rates::busy_put), EachRound {
                 "busy-put-p50", Microseconds, "put latency p50, 1 member, 10,000/s";
                 "busy-put-p99", Microseconds, "put latency p99, 1 member, 10,000/s";
             } => rates::busy_put;
-            at_leader!(rates::large_put), EachRound {
+            at_all_members!(rates::large_put), EachRound {
                 "large-put-p50", Microseconds, "5 KB put latency p50, 1 member, 1,000/s";
                 "large-put-p99", Microseconds, "5 KB put latency p99, 1 member, 1,000/s";
             } => rates::large_put;
@@ -168,7 +169,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
         title: "Fixed request rates",
         layout: THREE,
         measurements: measurements! {
-            at_leader!(rates::get), EachRound {
+            at_all_members!(rates::get), EachRound {
                 "cluster-open-get-p50", Microseconds, "get latency p50, 3 members, 1,000/s";
                 "cluster-open-get-p99", Microseconds, "get latency p99, 3 members, 1,000/s";
             } => rates::get;
@@ -177,11 +178,11 @@ pub const GROUPS: &[MeasurementGroup] = &[
                 "follower-get-p99", Microseconds, "follower get latency p99, 1,000/s with random arrivals";
                 "follower-get-tail", Multiple, "follower get latency, p99 divided by p50";
             }
-            at_leader!(rates::put), EachRound {
+            at_all_members!(rates::put), EachRound {
                 "cluster-open-put-p50", Microseconds, "put latency p50, 3 members, 1,000/s, `etchd-bench`";
                 "cluster-open-put-p99", Microseconds, "put latency p99, 3 members, 1,000/s, `etchd-bench`";
             } => rates::put;
-            at_leader!(rates::busy_put), EachRound {
+            at_all_members!(rates::busy_put), EachRound {
                 "cluster-busy-put-p50", Microseconds, "put latency p50, 3 members, 10,000/s";
                 "cluster-busy-put-p99", Microseconds, "put latency p99, 3 members, 10,000/s";
             } => rates::busy_put;
@@ -200,16 +201,45 @@ pub const GROUPS: &[MeasurementGroup] = &[
         ..ONE_KEY
     },
     MeasurementGroup {
-        title: "Round trips between members",
-        layout: ClusterLayout { is_far: true, ..THREE },
+        title: "During compactions",
         measurements: measurements! {
-            rates::round_trips, Once {
+            scenarios::perf_tests, RequestedOnce {
+                "perf-tests-p50", Microseconds, "put latency p50 in etcd's performance test, 1 member";
+                "perf-tests-p99", Microseconds, "put latency p99 in etcd's performance test, 1 member";
+                "perf-tests-max", Microseconds, "maximum put latency in etcd's performance test, 1 member";
+                "perf-tests-cpu", Microseconds, "CPU per put in etcd's performance test, 1 member";
+            }
+        },
+        ..ONE_KEY
+    },
+    MeasurementGroup {
+        title: "Round trips between members",
+        layout: ClusterLayout { round_trip: Some(distant::REGIONAL_ROUND_TRIP), ..THREE },
+        measurements: measurements! {
+            distant::mixed, EachRound {
+                "far-put-p50", Microseconds, "put latency p50, 3 members, 5 ms RTT, 500 puts/s and 500 gets/s";
+                "far-put-p99", Microseconds, "put latency p99, same load";
+                "far-get-p50", Microseconds, "get latency p50, 3 members, 5 ms RTT, 500 puts/s and 500 gets/s";
+                "far-get-p99", Microseconds, "get latency p99, same load";
+            }
+        },
+        ..ONE_KEY
+    },
+    MeasurementGroup {
+        title: "Round trips between members",
+        layout: ClusterLayout { round_trip: Some(distant::COUNTED_ROUND_TRIP), ..THREE },
+        measurements: measurements! {
+            distant::round_trips, Once {
                 "trips-put-leader", RoundTrips, "leader put p50, 3 members, 20 ms RTT, 130/s";
                 "trips-put-follower", RoundTrips, "follower put p50";
                 "trips-get-leader", RoundTrips, "leader get p50";
                 "trips-get-follower", RoundTrips, "follower get p50";
                 "trips-keepalive-leader", RoundTrips, "lease keepalive p50 at the leader, 3 members, 20 ms RTT, 130/s, `etchd-bench`";
                 "trips-keepalive-follower", RoundTrips, "lease keepalive p50 at a follower";
+                "trips-lock-leader", RoundTrips, "uncontended lock p50 at the leader";
+                "trips-lock-follower", RoundTrips, "uncontended lock p50 at a follower";
+                "trips-watch-leader", RoundTrips, "time from a put to its event p50, both at the leader";
+                "trips-watch-follower", RoundTrips, "time from a put to its event p50, both at a follower";
             }
         },
         ..ONE_KEY
@@ -319,11 +349,11 @@ pub const GROUPS: &[MeasurementGroup] = &[
     MeasurementGroup {
         title: "Watchers",
         measurements: measurements! {
-            loads::watch, EachRound {
+            scenarios::watch, EachRound {
                 "watch-cpu", Microseconds, "CPU per event, 1,000 watchers on one key, 100 puts/s";
                 "watch-p99", Microseconds, "event delay p99, same load";
             }
-            loads::slow_watch, Requested { "slow-watch-cpu", Microseconds, "CPU per event, watchers reading at 1 MiB/s"; }
+            scenarios::slow_watch, Requested { "slow-watch-cpu", Microseconds, "CPU per event, watchers reading at 1 MiB/s"; }
             beside::put_beside_stalled_watchers, EachRound {
                 "beside-stalled-watchers", Multiple, "put p50 with 1,000 stalled watchers on the key";
             }

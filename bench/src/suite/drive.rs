@@ -33,9 +33,6 @@ const REST: Duration = Duration::from_millis(120);
 /// The longest wait for the servers to become idle.
 const REST_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Connections of an open loop.
-const OPEN_CONNECTIONS: u32 = 4;
-
 /// etcd's error for a write that takes more than seven seconds.
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
@@ -130,8 +127,8 @@ pub fn sample_when_idle(pids: &[u32]) -> UsageSample {
     }
 }
 
-/// Sends requests in a closed loop to the first endpoint, and waits until the servers are idle again. `pids` are
-/// the processes of the servers.
+/// Sends requests in a closed loop, and waits until the servers are idle again. `pids` are the processes of the
+/// servers.
 ///
 /// # Errors
 /// Fails if a request fails, a response is incorrect, or the writes did not create one revision each.
@@ -176,6 +173,11 @@ pub fn send_closed_loop(
     Ok((responded, seconds, before))
 }
 
+/// The connections of an open loop: at least four, and equally many to each endpoint.
+fn open_connections(target: &RunTarget) -> u32 {
+    4_u32.next_multiple_of(target.endpoints.len() as u32)
+}
+
 /// Sends `count` requests in an open loop at `rate` per second, and returns their latencies.
 ///
 /// # Errors
@@ -191,11 +193,12 @@ pub fn at_rate(
         RequestSchedule::open(f64::from(share.thread) * interval, f64::from(share.threads) * interval)
     };
     let duration = Duration::from_secs_f64(count as f64 / rate);
-    let sent = run(target, &[], requests, OPEN_CONNECTIONS, (count, duration), pace)?;
+    let sent = run(target, &[], requests, open_connections(target), (count, duration), pace)?;
     Ok(LatencyDistribution::from(&sent.record.latency))
 }
 
 /// Sends requests with Poisson arrivals for `time`, at a mean of `rate` per second, and returns their latencies.
+/// Puts and gets each have their own schedule, which is the same in every run.
 ///
 /// # Errors
 /// As [`send`].
@@ -206,9 +209,10 @@ pub fn at_random_arrivals(
     time: Duration,
 ) -> Result<LatencyDistribution, String> {
     let pace = |share: ThreadShare| {
-        RequestSchedule::random(f64::from(share.threads) * 1e9 / rate, share.thread.into())
+        let seed = u64::from(requests.are_writes) << 32 | u64::from(share.thread);
+        RequestSchedule::random(f64::from(share.threads) * 1e9 / rate, seed)
     };
-    let sent = run(target, &[], requests, OPEN_CONNECTIONS, (u64::MAX, time), pace)?;
+    let sent = run(target, &[], requests, open_connections(target), (u64::MAX, time), pace)?;
     Ok(LatencyDistribution::from(&sent.record.latency))
 }
 
@@ -230,22 +234,29 @@ fn run(
     (total, duration): (u64, Duration),
     pace: impl Fn(ThreadShare) -> RequestSchedule,
 ) -> Result<LoadOutcome, String> {
-    let endpoint = &target.endpoints[0];
-    let token = ControlConnection::open(endpoint, &target.access)?.token().map(str::to_owned);
+    let token = ControlConnection::open(&target.endpoints[0], &target.access)?.token().map(str::to_owned);
     let (before, wrong) = (OnceLock::new(), AtomicU64::new(0));
     let common = Arc::new(SharedLoadState { requests: requests.clone(), pids: pids.to_vec(), before, wrong });
     let threads = target.threads.min(connections);
     let workers = (0..threads).map(|thread| {
         let share = ThreadShare { thread, threads, run: 0 };
-        let headers = || HeaderEncoder::new(&endpoint.authority, endpoint.is_secure, token.as_deref());
-        let links = (0..share.of(connections)).map(|_| (headers(), ConnectionUse::Shared)).collect();
+        let links = target.endpoints_of(thread).take(share.of(connections) as usize).map(|endpoint| {
+            (
+                HeaderEncoder::new(&endpoint.authority, endpoint.is_secure, token.as_deref()),
+                ConnectionUse::Shared,
+            )
+        });
         let (next, step) = (u64::from(thread), u64::from(threads));
         let pace = pace(share).at_most(total.saturating_sub(next).div_ceil(step));
         let kind = Box::new(NumberedRequests { common: common.clone(), next, step });
-        LoadWorker::new(links, vec![RequestSource { kind, pace, is_fresh: false }], ThreadWatchers::new(0, 0))
+        LoadWorker::new(
+            links.collect(),
+            vec![RequestSource { kind, pace, is_fresh: false }],
+            ThreadWatchers::new(0, 0),
+        )
     });
     let (begun, begins) = channel();
-    let (endpoints, access) = (vec![endpoint.clone()], target.access.clone());
+    let (endpoints, access) = (target.endpoints.clone(), target.access.clone());
     let orders = ThreadSettings {
         endpoints,
         access,

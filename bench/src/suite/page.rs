@@ -120,13 +120,16 @@ pub fn page(results: &SuiteResults, picture: Option<&str>) -> String {
          - The servers alternate for {rounds} rounds. Values are medians, rounded to two significant digits. A gain is the ratio of the\n  \
            values shown, and its confidence interval comes from the per-round ratios. A gain without an interval was measured once.\n  \
            `about` marks those gains, and any whose interval spans more than a factor of two; from 2 up, they are rounded down to one digit.\n\
-         - Fixed-rate loads are open loops over 4 connections, with latency measured from each request's scheduled time. They last {} s\n  \
-           (half that for CPU and round-trip rows). The compaction load lasts {} s, writes {} keys and spans three compactions.\n\
-         - The floor writes with `O_DIRECT` and `O_DSYNC`, and never compacts. With three members it also waits for one of two followers.\n\
-         - In the round-trip rows, proxies between the members create a round-trip time (RTT) of 20 ms.\n\
+         - Fixed-rate loads are open loops over 4 connections, or 2 per member, with latency measured from each request's scheduled\n  \
+           time. They last {} s: half that for CPU and `trips` rows, and {} s for `far` rows, whose requests arrive at random.\n  \
+           The compaction load lasts {} s, writes {} keys and spans three compactions.\n\
+         - The floor writes with `O_DIRECT` and `O_DSYNC`, and never compacts. With three members it also waits for one of two followers,\n  \
+           and its clients use only its leader.\n\
+         - In the `far` and `trips` rows, proxies between the members create the round-trip time (RTT).\n\
          - Failover is the time from the leader's failure until another member accepts a put. Leaders are frozen with SIGSTOP.\n\
          - Other loads are closed loops over 64 connections with 16 requests in flight each. Counts and pages run 4 at a time, and lists\n  \
-           one at a time. Load generator threads: {threads}. In a cluster, requests go to the leader.\n\
+           one at a time. Load generator threads: {threads}. In a cluster, connections are spread over all members, unless a row\n  \
+           names a role.\n\
          - A closed loop lasts {seconds} s. Loads that modify a large store have a fixed size instead: {} puts, or twice as many keys\n  \
            in transactions.\n\
          - Keys look like `/registry/pods/ns123/pod-00001234` and arrive in scattered order. Values are 256 random bytes unless stated.\n\
@@ -145,6 +148,7 @@ pub fn page(results: &SuiteResults, picture: Option<&str>) -> String {
         time(machine.sync_us[0]).replace(" us", " µs"),
         time(machine.sync_us[1]).replace(" us", " µs"),
         number(2.0 * seconds),
+        number(5.0 * seconds),
         number(f64::from(LONG_TIMES) * seconds),
         number(large_keys(*keys) as f64),
         number((keys / 5) as f64),

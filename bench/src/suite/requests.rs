@@ -164,17 +164,30 @@ pub fn gets(which: KeyOrder) -> RequestSeries {
     read_series(Arc::new(write), Arc::new(is_right))
 }
 
-/// Grants a lease, and returns keepalive requests for it.
+/// Grants a lease that outlasts every measurement, and returns its ID.
 ///
 /// # Errors
 /// The server rejects the grant.
-pub fn keepalives(control: &mut ControlConnection) -> Result<RequestSeries, String> {
+pub fn grant_lease(control: &mut ControlConnection) -> Result<i64, String> {
     let mut grant = Vec::new();
     put_int_field(&mut grant, 1, LEASE_SECONDS);
-    let lease = int_field(&control.call(path::GRANT, &grant)?, 2);
+    Ok(int_field(&control.call(path::GRANT, &grant)?, 2))
+}
+
+/// Keepalives of a lease from [`grant_lease`].
+pub fn keepalives(lease: i64) -> RequestSeries {
     let write = move |_, message: &mut Vec<u8>| put_int_field(message, 1, lease);
     let is_right = |_, response: &[u8]| int_field(response, 3) == LEASE_SECONDS;
-    Ok(RequestSeries { path: path::KEEP_ALIVE, ..read_series(Arc::new(write), Arc::new(is_right)) })
+    RequestSeries { path: path::KEEP_ALIVE, ..read_series(Arc::new(write), Arc::new(is_right)) }
+}
+
+/// Requests that each acquire a new lock with this lease.
+pub fn locks(lease: i64) -> RequestSeries {
+    let write = move |request, message: &mut Vec<u8>| {
+        put_bytes_field(message, 1, format!("/locks/{lease:x}-{request}").as_bytes());
+        put_int_field(message, 2, lease);
+    };
+    write_series(path::LOCK, Arc::new(write))
 }
 
 /// The kind of range read.

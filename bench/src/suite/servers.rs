@@ -104,8 +104,8 @@ pub enum TransportSecurity {
 pub struct ClusterLayout {
     /// The number of members.
     pub members: usize,
-    /// True if the members reach each other through a [`DelayRelay`].
-    pub is_far: bool,
+    /// The round-trip time that a [`DelayRelay`] adds between the members, if any.
+    pub round_trip: Option<Duration>,
     /// How clients reach them.
     pub security: TransportSecurity,
 }
@@ -113,7 +113,7 @@ pub struct ClusterLayout {
 impl ClusterLayout {
     /// One member without TLS.
     pub const ALONE: ClusterLayout =
-        ClusterLayout { members: 1, is_far: false, security: TransportSecurity::Plain };
+        ClusterLayout { members: 1, round_trip: None, security: TransportSecurity::Plain };
 }
 
 struct MemberProcess {
@@ -192,7 +192,7 @@ impl LocalCluster {
         parent: &Path,
         memory_bytes: Option<u64>,
     ) -> Result<LocalCluster, String> {
-        let ClusterLayout { members: count, is_far, security } = layout;
+        let ClusterLayout { members: count, round_trip, security } = layout;
         let directory = TempDirectory::new(parent)?;
         let certificates = match security {
             TransportSecurity::Plain => None,
@@ -222,11 +222,8 @@ impl LocalCluster {
         }
         let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
         let (holders, ports) = reserved?;
-        let relays: Result<Vec<_>, _> = if is_far {
-            ports[count..].iter().copied().map(DelayRelay::to).collect()
-        } else {
-            Ok(Vec::new())
-        };
+        let relays: Result<Vec<_>, _> =
+            ports[count..].iter().filter_map(|port| Some(DelayRelay::to(*port, round_trip?))).collect();
         let relays = relays.map_err(|error| format!("no free port: {error}"))?;
         let peer = |number: usize| {
             format!(
@@ -570,7 +567,19 @@ impl LocalCluster {
     /// # Errors
     /// A certificate can't be read.
     pub fn target(&self, member: usize, threads: u32) -> Result<RunTarget, String> {
-        let endpoints = vec![self.members[member].endpoint.clone()];
+        self.target_of(&self.members[member..=member], threads)
+    }
+
+    /// The load target that spreads its connections over all members, as etcd's Go client does.
+    ///
+    /// # Errors
+    /// A certificate can't be read.
+    pub fn target_of_all(&self, threads: u32) -> Result<RunTarget, String> {
+        self.target_of(&self.members, threads)
+    }
+
+    fn target_of(&self, members: &[MemberProcess], threads: u32) -> Result<RunTarget, String> {
+        let endpoints: Vec<_> = members.iter().map(|member| member.endpoint.clone()).collect();
         let access = ClientCredentials::new(&endpoints, &self.settings, self.login.clone())?;
         Ok(RunTarget { endpoints, access, threads })
     }

@@ -33,6 +33,7 @@ impl RequestKind for ChurnLoad {
 /// Reads the current revision, and then compacts at the revision of the previous read, as Kubernetes does.
 pub struct CompactLoad {
     picker: KeyPicker,
+    is_physical: bool,
     /// The revisions of the last read and of the next compaction; 0 if there is none.
     seen: i64,
     due: i64,
@@ -44,8 +45,8 @@ const COMPACTS: u64 = 1;
 
 impl CompactLoad {
     /// Creates a load that learns the current revision by reading a key from `picker`.
-    pub fn new(picker: KeyPicker) -> CompactLoad {
-        CompactLoad { picker, seen: 0, due: 0 }
+    pub fn new(picker: KeyPicker, is_physical: bool) -> CompactLoad {
+        CompactLoad { picker, is_physical, seen: 0, due: 0 }
     }
 }
 
@@ -69,6 +70,7 @@ impl RequestKind for CompactLoad {
     fn follow_up_call(&mut self, call_tag: u64, _is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         (call_tag == READS && self.due > 0).then(|| {
             put_int_field(message, 1, std::mem::take(&mut self.due));
+            put_uint_field(message, 2, self.is_physical.into());
             PendingCall { path: path::COMPACT, call_tag: COMPACTS }
         })
     }
@@ -83,7 +85,7 @@ mod tests {
     #[test]
     fn a_compaction_leaves_the_history_since_the_one_before() {
         let keys = KeySet { prefix: "/a/".into(), count: 1, value_size: ByteSize(1), fill: false };
-        let mut compact = CompactLoad::new(KeyPicker::new(&keys, KeyChoice::Uniform, 0, 1, 0));
+        let mut compact = CompactLoad::new(KeyPicker::new(&keys, KeyChoice::Uniform, 0, 1, 0), true);
         let compacted = [5, 9, 9, 12].map(|newest| {
             let (call, mut message) = (compact.begin(0, &mut Vec::new()), Vec::new());
             compact.on_response(
@@ -91,8 +93,10 @@ mod tests {
                 call.call_tag,
                 &[0x0a, 2, 0x18, newest],
             );
-            compact.follow_up_call(call.call_tag, true, &mut message).map(|_| int_field(&message, 1))
+            compact
+                .follow_up_call(call.call_tag, true, &mut message)
+                .map(|_| [1, 2].map(|field| int_field(&message, field)))
         });
-        assert_eq!(compacted, [None, Some(5), None, Some(9)]);
+        assert_eq!(compacted, [None, Some([5, 1]), None, Some([9, 1])]);
     }
 }

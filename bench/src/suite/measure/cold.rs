@@ -54,7 +54,8 @@ pub(super) fn fill(subject: &mut ServerUnderTest<'_>) -> Result<(), String> {
         let requests = RequestSeries { may_time_out: true, ..puts(KeyOrder::From(first), COLD_VALUE_BYTES) };
         let count = FILLED_TOGETHER.min(subject.keys - first);
         retry_after_oom_kill(subject, |subject| {
-            drive::send_closed_loop(&subject.leader()?, &[], &requests, MANY, LoadEnd::Count(count)).map(drop)
+            drive::send_closed_loop(&subject.members()?, &[], &requests, MANY, LoadEnd::Count(count))
+                .map(drop)
         })
     })?;
     drive::sample_when_idle(&subject.cluster.pids());
@@ -130,7 +131,7 @@ pub fn list_interference(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// The major page faults of the serving threads, per million keys read at random so far. Only etchd counts them.
 pub fn major_fault_rate(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let target = subject.leader()?;
+    let target = subject.members()?;
     let text =
         crate::metrics::read(&target.endpoints[0], &target.access).map_err(|error| error.to_string())?;
     let faults =

@@ -118,7 +118,8 @@ pub fn impact_on_other_clients(subject: &mut ServerUnderTest<'_>) -> RowValues {
     }
     let time = WARMUP + COUNTED_TIMES * subject.settings.time;
     let put = RequestSeries { may_time_out: true, ..puts(KeyOrder::Hot, VALUE_BYTES) };
-    let kinds = [gets(KeyOrder::Hot), requests::keepalives(&mut subject.cluster.control(0)?)?, put.clone()];
+    let lease = requests::grant_lease(&mut subject.cluster.control(0)?)?;
+    let kinds = [gets(KeyOrder::Hot), requests::keepalives(lease), put.clone()];
     let rest = || {
         std::thread::sleep(time);
         Ok(())

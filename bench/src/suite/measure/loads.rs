@@ -1,14 +1,10 @@
 //! A server's CPU cost and throughput for many requests of one kind.
 
 use std::process::{Command, Stdio};
-use std::sync::mpsc::channel;
 use std::time::Instant;
 
 use super::{MANY, RowValues, ServerUnderTest};
 use crate::cost::UsageSample;
-use crate::report::WatchViolations;
-use crate::report::escape::printable;
-use crate::scenario::Scenario;
 use crate::suite::drive::{self, LoadConcurrency, LoadCost, LoadEnd};
 use crate::suite::requests::{
     self, KeyOrder, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, gets, lists, puts,
@@ -57,7 +53,7 @@ pub fn put_hot(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// there are no values.
 pub fn go_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let Some(program) = &subject.settings.benchmark else { return Ok(vec![f64::NAN; 2]) };
-    let (endpoint, pids) = (subject.leader()?.endpoints.remove(0).authority, subject.cluster.pids());
+    let (endpoint, pids) = (subject.members()?.endpoints.remove(0).authority, subject.cluster.pids());
     let (count, first) = (subject.write_count(), subject.cluster.control(0)?.revision()?);
     let flags = format!(
         "--endpoints={endpoint} --conns=100 --clients=1000 put --val-size={VALUE_BYTES} --total={count}"
@@ -150,36 +146,4 @@ pub fn old_page_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
         }
     };
     Ok(vec![subject.send(&lists(ListKind::Page, keys, revision), FEW, subject.time_limit())?.cpu_us()])
-}
-
-/// The CPU time per delivered event and the p99 of the event delay, with 1,000 watchers of one key.
-pub fn watch(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    watch_with(subject, "")
-}
-
-/// CPU per event for watchers that read more slowly than events arrive.
-pub fn slow_watch(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    Ok(watch_with(subject, "slow = '1MiB'")?[..1].to_vec())
-}
-
-/// Runs a scenario with 100 puts per second and 1,000 watchers of one key. `setting` is extra TOML for the
-/// watchers. Returns the CPU per event and the p99 of the delay.
-fn watch_with(subject: &mut ServerUnderTest<'_>, setting: &str) -> RowValues {
-    let text = format!(
-        "duration = {:.3}\nconnections = 10\n[keys.watched]\nprefix = '/watched/'\ncount = 1\n\
-         [[put]]\nkeys = 'watched'\nrate = 100\n[[watch]]\nkeys = 'watched'\nwatchers = 1000\n{setting}",
-        subject.settings.time.as_secs_f64()
-    );
-    let target = subject.cluster.target(0, subject.settings.threads)?;
-    let report = crate::run::run(&Scenario::parse(&text)?, &text, &target, &channel().0)?;
-    let watch = &report.watches[0];
-    if let Some(why) = watch.errors.keys().chain(report.requests[0].errors.keys()).next() {
-        return Err(printable(why));
-    }
-    if watch.faults != WatchViolations::default() || !report.verdict.is_clean() {
-        return Err("events or writes are missing, duplicated or out of order".to_owned());
-    }
-    let cost = report.cost.as_ref().ok_or("cannot find the server process")?;
-    let cpu_us = cost.cpu_us_per_request * report.requests[0].latency.count() as f64;
-    Ok(vec![cpu_us / (watch.delay.count() - watch.unread) as f64, watch.delay.at(0.99)])
 }

@@ -3,11 +3,13 @@
 pub mod beside;
 pub mod clients;
 pub mod cold;
+pub mod distant;
 pub mod fan_out;
 pub mod greedy;
 pub mod loads;
 pub mod rates;
 pub mod repair;
+pub mod scenarios;
 pub mod store;
 
 use std::ops::Range;
@@ -83,23 +85,23 @@ impl<'a> ServerUnderTest<'a> {
         control.call(path::COMPACT, &request).map(drop)
     }
 
-    /// A load target that points at the current leader.
+    /// A load target of all members, once they have a leader.
     ///
     /// # Errors
     /// No leader is elected within the timeout.
-    pub fn leader(&mut self) -> Result<RunTarget, String> {
-        let leader = self.cluster.leader()?;
-        self.cluster.target(leader, self.settings.threads)
+    pub fn members(&mut self) -> Result<RunTarget, String> {
+        self.cluster.leader()?;
+        self.cluster.target_of_all(self.settings.threads)
     }
 
-    /// Sends requests to the leader.
+    /// Sends requests to all members.
     fn send(
         &mut self,
         requests: &RequestSeries,
         shape: LoadConcurrency,
         until: LoadEnd,
     ) -> Result<LoadCost, String> {
-        drive::send(&self.leader()?, &self.cluster.pids(), requests, shape, until)
+        drive::send(&self.members()?, &self.cluster.pids(), requests, shape, until)
     }
 
     /// The stop condition of a time-limited load.

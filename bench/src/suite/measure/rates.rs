@@ -8,7 +8,6 @@ use crate::report::LatencyDistribution;
 use crate::run::RunTarget;
 use crate::suite::SuiteSettings;
 use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
-use crate::suite::relay::ROUND_TRIP;
 use crate::suite::requests::{self, KeyOrder, RequestSeries, VALUE_BYTES, gets, puts};
 
 /// Requests per second in an ordinary cluster, and in a very busy one.
@@ -22,12 +21,9 @@ const HUGE_WRITERS: LoadConcurrency = LoadConcurrency { connections: 4, streams:
 /// The duration of the compaction load as a multiple of `--time`, and the number of compactions during it.
 pub const LONG_TIMES: u32 = 120;
 const COMPACTIONS: u32 = 3;
-/// Requests per second with distant members. The interval does not divide the round-trip time, so requests hit all
-/// of its phases.
-const FAR: f64 = 130.0;
 
 /// Sends requests in an open loop at `rate` per second for `time`, and returns their latencies.
-fn at_rate(
+pub(super) fn at_rate(
     target: &RunTarget,
     requests: &RequestSeries,
     rate: f64,
@@ -81,7 +77,7 @@ pub fn follower_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// The CPU time per put at 1,000 per second, where each put has its own disk write and wakeup.
 pub fn put_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let (target, pids) = (subject.leader()?, subject.cluster.pids());
+    let (target, pids) = (subject.members()?, subject.cluster.pids());
     let before = drive::sample_when_idle(&pids);
     let times = at_rate(&target, &puts(KeyOrder::Hot, VALUE_BYTES), ORDINARY, subject.settings.time)?;
     let used = drive::sample_when_idle(&pids).since(&before).ok_or("the server is no longer running")?;
@@ -116,7 +112,7 @@ pub fn long_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
 /// The p99, p99.9 and maximum latency of 5 KB puts at 1,000 per second, while the server runs `COMPACTIONS` evenly
 /// spaced compactions.
 pub fn beside_compactions(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let (target, settings) = (subject.leader()?, subject.settings);
+    let (target, settings) = (subject.members()?, subject.settings);
     let (fill, count) = requests::transactions(0..large_keys(settings.keys), LARGE_BYTES);
     subject.send(&fill, FILLING, LoadEnd::Count(count))?;
     let (running, ended) = channel::<()>();
@@ -134,20 +130,4 @@ pub fn beside_compactions(subject: &mut ServerUnderTest<'_>) -> RowValues {
         }
         load.join().expect("the thread of the load panicked")
     })
-}
-
-/// The median latency of a put, a get and a keepalive, each at the leader and then at a follower, in multiples of the
-/// simulated round-trip time between members.
-pub fn round_trips(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let (cluster, settings) = (&mut subject.cluster, subject.settings);
-    let leader = cluster.leader()?;
-    let keepalives = requests::keepalives(&mut cluster.control(leader)?)?;
-    let mut trips = Vec::new();
-    for requests in [puts(KeyOrder::Hot, VALUE_BYTES), gets(KeyOrder::Hot), keepalives] {
-        for member in [leader, (leader + 1) % cluster.pids().len()] {
-            let times = at_rate(&cluster.target(member, settings.threads)?, &requests, FAR, settings.time)?;
-            trips.push(times.at(0.5) / ROUND_TRIP.as_micros() as f64);
-        }
-    }
-    Ok(trips)
 }

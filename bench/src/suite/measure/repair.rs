@@ -72,7 +72,7 @@ pub fn repair_follower(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// Returns the median of several passes, or NaN for a server without a scrubber.
 pub fn beside_scrubber(subject: &mut ServerUnderTest<'_>) -> RowValues {
     fill(subject, SCRUB_KEYS)?;
-    let target = subject.leader()?;
+    let target = subject.members()?;
     let scrubbed = || number_after(&metrics::read(&target.endpoints[0], &target.access).ok()?, SCRUBBED);
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let (mut control, mut ratios) = (warm_client(subject, &requests)?, Vec::new());

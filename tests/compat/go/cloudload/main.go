@@ -3,7 +3,7 @@
 // Usage: cloudload [FLAG]... fill|open|closed
 //
 //	fill    writes -bytes of values, of which a compaction keeps -live percent
-//	open    sends puts and linearizable gets at -rate each, and watches the puts
+//	open    sends puts and linearizable gets at -rate each, and watches the puts at each member
 //	closed  keeps -clients puts in flight
 //
 // open and closed print "ready" once connected, run until standard input closes, and then print their results as JSON.
@@ -19,6 +19,7 @@ import (
 	"log"
 	"os"
 	"runtime/debug"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -35,7 +36,7 @@ const (
 )
 
 var (
-	endpoint    = flag.String("endpoint", "", "client URL of the member")
+	endpoints   = flag.String("endpoints", "", "client URLs of the members, separated by commas")
 	cacert      = flag.String("cacert", "", "CA certificate")
 	cert        = flag.String("cert", "", "client certificate")
 	key         = flag.String("key", "", "key of the client certificate")
@@ -44,6 +45,7 @@ var (
 	livePercent = flag.Int("live", 100, "fill: percentage of the values that are not overwritten")
 	batch       = flag.Int("batch", 20, "fill: puts per transaction")
 	rate        = flag.Float64("rate", 200, "open: puts per second, and gets per second")
+	seed        = flag.Int64("seed", 0, "open: selects the schedule, and the keys, which loads with other seeds do not share")
 	clients     = flag.Int("clients", 2, "fill, closed: requests in flight")
 	connections = flag.Int("connections", 1, "closed: connections that the clients share")
 )
@@ -54,13 +56,21 @@ func check(err error) {
 	}
 }
 
-// connect returns after a first request, so that no measurement includes the TLS handshake.
-func connect() *clientv3.Client {
+func allEndpoints() []string { return strings.Split(*endpoints, ",") }
+
+// connect returns after a first request to each member, so that no measurement includes a TLS handshake.
+func connect(urls ...string) *clientv3.Client {
 	tls, err := transport.TLSInfo{TrustedCAFile: *cacert, CertFile: *cert, KeyFile: *key}.ClientConfig()
 	check(err)
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{*endpoint}, TLS: tls, Logger: zap.NewNop()})
+	client, err := clientv3.New(clientv3.Config{Endpoints: urls, TLS: tls, Logger: zap.NewNop()})
 	check(err)
-	check(send(client, clientv3.OpGet(loadKey(0), clientv3.WithSerializable())))
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	for seen := map[uint64]bool{}; len(seen) < len(urls); {
+		response, err := client.Get(ctx, loadKey(0), clientv3.WithSerializable())
+		check(err)
+		seen[response.Header.MemberId] = true
+	}
 	return client
 }
 
@@ -71,7 +81,9 @@ func send(client *clientv3.Client, op clientv3.Op) error {
 	return err
 }
 
-func loadKey(n int) string { return fmt.Sprintf("/load/%04d", n%loadKeys) }
+func loadPrefix() string { return fmt.Sprintf("/load/%d/", *seed) }
+
+func loadKey(n int) string { return fmt.Sprintf("%s%04d", loadPrefix(), n%loadKeys) }
 
 func randomValue() string {
 	value := make([]byte, *valueSize)
@@ -92,7 +104,7 @@ func begin() context.Context {
 
 // fill mixes live and overwritten values in every transaction, so that no server can reclaim space by just deleting files.
 func fill() {
-	client, value := connect(), randomValue()
+	client, value := connect(allEndpoints()...), randomValue()
 	transactions := *fillBytes / *valueSize / *batch
 	var writers sync.WaitGroup
 	for first := range *clients {
@@ -119,7 +131,7 @@ func fill() {
 func closedLoop() map[string]int64 {
 	pool := make([]*clientv3.Client, *connections)
 	for i := range pool {
-		pool[i] = connect()
+		pool[i] = connect(allEndpoints()...)
 	}
 	value, running := randomValue(), begin()
 	var sent, failed atomic.Int64

@@ -46,7 +46,7 @@ func sendAtRate(running context.Context, start time.Time, seed int64, request fu
 }
 
 // awaitEvents returns a sample for the event of each acknowledged put. An event that never arrives counts as failed.
-func awaitEvents(puts []*sample, arrivals *sync.Map) []*sample {
+func awaitEvents(start time.Time, puts []*sample, arrivals *sync.Map) []*sample {
 	events := []*sample{}
 	deadline := time.Now().Add(requestTimeout)
 	for _, put := range puts {
@@ -58,41 +58,56 @@ func awaitEvents(puts []*sample, arrivals *sync.Map) []*sample {
 			time.Sleep(10 * time.Millisecond)
 			arrival, found = arrivals.Load(put.Due)
 		}
-		end, _ := arrival.(time.Duration)
-		events = append(events, &sample{Due: put.Due, End: end, Failed: !found})
+		end, _ := arrival.(time.Time)
+		events = append(events, &sample{Due: put.Due, End: end.Sub(start), Failed: !found})
 	}
 	return events
 }
 
-func openLoop() map[string][]*sample {
-	writer, reader, watcher := connect(), connect(), connect()
-	watch := watcher.Watch(context.Background(), "/load/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+// watchAt notes when each event arrives from one member, by the scheduled time of its put.
+func watchAt(url string) *sync.Map {
+	watch := connect(url).Watch(context.Background(), loadPrefix(), clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 	select {
 	case created := <-watch:
 		check(created.Err())
 	case <-time.After(requestTimeout):
 		check(context.DeadlineExceeded)
 	}
-	padding, running, start := randomValue()[stampBytes:], begin(), time.Now()
 
 	var arrivals sync.Map
 	go func() {
 		for response := range watch {
 			for _, event := range response.Events {
-				arrivals.Store(time.Duration(binary.BigEndian.Uint64(event.Kv.Value)), time.Since(start))
+				arrivals.Store(time.Duration(binary.BigEndian.Uint64(event.Kv.Value)), time.Now())
 			}
 		}
 	}()
+	return &arrivals
+}
+
+func openLoop() map[string][]*sample {
+	writer, reader := connect(allEndpoints()...), connect(allEndpoints()...)
+	var watchers []*sync.Map
+	for _, url := range allEndpoints() {
+		watchers = append(watchers, watchAt(url))
+	}
+	padding, running, start := randomValue()[stampBytes:], begin(), time.Now()
+
 	gets := make(chan []*sample)
 	go func() {
-		gets <- sendAtRate(running, start, 1, func(n int, _ time.Duration) error {
+		gets <- sendAtRate(running, start, 2**seed+1, func(n int, _ time.Duration) error {
 			// Half the index selects a key that the puts have already written.
 			return send(reader, clientv3.OpGet(loadKey(n/2)))
 		})
 	}()
-	puts := sendAtRate(running, start, 2, func(n int, due time.Duration) error {
+	puts := sendAtRate(running, start, 2**seed+2, func(n int, due time.Duration) error {
 		stamp := binary.BigEndian.AppendUint64(nil, uint64(due))
 		return send(writer, clientv3.OpPut(loadKey(n), string(stamp)+padding))
 	})
-	return map[string][]*sample{"put": puts, "get": <-gets, "watch": awaitEvents(puts, &arrivals)}
+
+	events := []*sample{}
+	for _, arrivals := range watchers {
+		events = append(events, awaitEvents(start, puts, arrivals)...)
+	}
+	return map[string][]*sample{"put": puts, "get": <-gets, "watch": events}
 }
