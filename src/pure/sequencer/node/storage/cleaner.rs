@@ -18,6 +18,11 @@ pub struct ReaderPins {
 impl ReaderPins {
     /// No reader needs an old revision.
     pub const NONE: ReaderPins = ReaderPins { oldest: None, of_watches: None };
+
+    /// The revision up to which a store that is compacted to `compacted` may be cleaned.
+    fn cleanable(self, compacted: Revision) -> Revision {
+        self.oldest.map_or(compacted, |oldest| oldest.min(compacted))
+    }
 }
 
 /// A client whose pass cannot begin while readers need revisions below `revision`.
@@ -160,7 +165,7 @@ impl CleanerDriver {
     /// True if there is cleaning to do: a pass is running or can serve someone, or compacted versions are left that no
     /// reader pins.
     pub(super) fn has_cleaning_work(&self, compact_revision: Revision, pins: ReaderPins) -> bool {
-        let up_to = compact_revision.min(pins.oldest.unwrap_or(Revision::MAX));
+        let up_to = pins.cleanable(compact_revision);
         self.pass.is_some()
             || self.space_demanded
             || self.cleaned_to < up_to
@@ -185,7 +190,7 @@ impl CleanerDriver {
     /// Begins a pass, which serves the clients that no reader blocks.
     fn begin_pass(&mut self, compacted: Revision, pins: ReaderPins) -> ScheduledPass {
         self.served = self.waiting.extract_if(.., |client| client.is_unblocked(pins)).collect();
-        let up_to = compacted.min(pins.oldest.unwrap_or(Revision::MAX)).max(self.cleaned_to);
+        let up_to = pins.cleanable(compacted).max(self.cleaned_to);
         *self.pass.insert(ScheduledPass { up_to, compacted, forced: self.is_forced() })
     }
 
