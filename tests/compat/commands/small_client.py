@@ -182,7 +182,7 @@ def credentials(options, folder):
 def enable_auth(options, folder):
     with servers.Server(options.server, *QUICK, "--bcrypt-cost=4") as server:
         line, login = f"enable-auth --endpoints {server.endpoint}", ("--user", "root:a: b")
-        for wrong in ("", "--user app:word", "--user root:word more"):
+        for wrong in ("", "--user app:word", "--user root:word more", f"--user root:{'x' * 73}"):
             ask(options.server, f"{line} {wrong}", 2)
 
         ask(options.server, f"{line} --user root", ETCDCTL_PASSWORD="a: b")

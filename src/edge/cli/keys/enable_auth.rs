@@ -9,6 +9,7 @@ use etchd_state::api::requests::{
 };
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::USER_NOT_FOUND;
+use etchd_state::credentials::password::{PASSWORD_BYTES_MAX, PASSWORD_TOO_LONG};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
 use etchd_tool::remote::{CallError, call};
@@ -27,6 +28,10 @@ pub fn enable_auth(line: &CommandLine) -> Result<i32, String> {
     let login = client.servers.login().filter(|login| login.user == ROOT && !login.password.is_empty());
     let password =
         &login.ok_or("expected --user root, with a password either after a colon or on its own")?.password;
+    // The server would reject it only after an existing root is gone.
+    if password.len() > PASSWORD_BYTES_MAX {
+        return Err(PASSWORD_TOO_LONG.message.into_owned());
+    }
 
     // With a token, authentication is enabled and the password is right. Every step can be repeated, so the
     // next server may be tried after any failure.

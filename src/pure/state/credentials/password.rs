@@ -14,7 +14,7 @@ pub const COST_MAX: u32 = 31;
 pub const COST_DEFAULT: u32 = 10;
 
 /// The number of a password's bytes that bcrypt uses.
-const PASSWORD_BYTES_MAX: usize = 72;
+pub const PASSWORD_BYTES_MAX: usize = 72;
 
 /// The error for a new password that is longer than bcrypt can use.
 pub const PASSWORD_TOO_LONG: Status = Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes");
