@@ -447,6 +447,8 @@ impl PeerLinks {
             announced.map_or_else(|| node.status().removed_members(), |(_, removed)| removed.clone());
         self.leaving.retain(|(until, _)| *until > now);
         let gone = before.iter().filter(|member| removed.contains(&MemberId(member.id)));
+        // Dialing a member that was never started would be in vain. Any other is told when it dials.
+        let gone = gone.filter(|member| self.peers.has_heard(MemberId(member.id)));
         self.leaving.extend(gone.map(|member| (now + LEAVING, contact(member))));
         let leaving = self.leaving.iter().map(|(_, contact)| contact.clone());
         let mut contacts: Vec<MemberContact> = self.members.iter().map(contact).chain(leaving).collect();
