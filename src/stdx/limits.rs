@@ -372,6 +372,8 @@ pub mod usage {
     pub const LOGGED_KEY_BYTES_MAX: usize = 512;
     /// Prefixes that a size scan keeps for each of its four metrics.
     pub const SIZE_ROWS_MAX: usize = 256;
+    /// Records from which the sizes of the largest prefixes are estimated when the data reaches the quota.
+    pub const SIZE_SAMPLES: u64 = 4_096;
     /// Seconds for which a client counts as active after its last request.
     pub const COMPETITION_SECONDS: u64 = 10;
     /// Maximum nanoseconds of a core's time that are attributed to one unit of a client's work.

@@ -82,7 +82,7 @@ impl ReportedAlarms {
             Some(found) if self.searched_at == now => core.report(NodeReport::LargestPrefixes(found.clone())),
             _ => {
                 (self.searched_at, self.found) = (now, None);
-                self.largest = Some(Box::new(SizeWalk::for_largest(now.0)));
+                self.largest = Some(Box::new(SizeWalk::for_largest(now.0, store.bytes().total)));
             }
         }
     }

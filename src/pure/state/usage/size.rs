@@ -6,7 +6,8 @@
 
 use super::messages::{SizeRequest, SizeResponse, SizeRow};
 use super::{TopKSketch, add, prefixes};
-use etchd_stdx::limits::usage::{LEVELS_MAX, SIZE_ROWS_MAX};
+use etchd_stdx::limits::usage::{LEVELS_MAX, SIZE_ROWS_MAX, SIZE_SAMPLES};
+use etchd_stdx::prng::Prng;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
@@ -22,6 +23,9 @@ pub struct SizeWalk {
     /// Bytes, versions, live bytes and keys.
     total: [u64; 4],
     prefixes: TopKSketch<4>,
+    /// A smaller record counts as this large, but only by chance, in proportion to its size. 0 makes the walk exact.
+    sample_bytes: u64,
+    prng: Prng,
 }
 
 impl SizeWalk {
@@ -37,12 +41,17 @@ impl SizeWalk {
             cursor: LogCursor::at(0),
             total: [0; 4],
             prefixes: TopKSketch::new(SIZE_ROWS_MAX),
+            sample_bytes: 0,
+            prng: Prng::new(revision.cast_unsigned()),
         }
     }
 
-    /// Begins a walk to find the largest prefixes. It covers all keys and levels, but does not count live keys.
-    pub fn for_largest(revision: Revision) -> SizeWalk {
-        SizeWalk::new(SizeRequest::for_largest(), revision)
+    /// Begins a walk that estimates the bytes of the largest prefixes from a sample of a store with `store_bytes`.
+    pub fn for_largest(revision: Revision, store_bytes: u64) -> SizeWalk {
+        SizeWalk {
+            sample_bytes: store_bytes / SIZE_SAMPLES,
+            ..SizeWalk::new(SizeRequest::for_largest(), revision)
+        }
     }
 
     /// Counts records until `work` is spent. Returns the response when the walk is complete.
@@ -59,6 +68,11 @@ impl SizeWalk {
     /// away.
     fn count_record(&mut self, view: &KvView, record: &RecordRef, work: &mut WorkBudget) {
         work.charge(1);
+        let bytes = record.stored_bytes() as u64;
+        if bytes < self.sample_bytes && !self.prng.chance(bytes, self.sample_bytes) {
+            return;
+        }
+
         let (key, prefix) = (record.key(), &self.request.prefix);
         if !key.starts_with(prefix) {
             return;
@@ -72,7 +86,7 @@ impl SizeWalk {
             return;
         }
         let is_live = self.request.counts_keys && is_seen_at(self.revision.max(compacted));
-        let bytes = record.stored_bytes() as u64;
+        let bytes = bytes.max(self.sample_bytes);
         let counts = [bytes, 1, if is_live { bytes } else { 0 }, u64::from(is_live)];
         add(&mut self.total, &counts);
         // The sketch stores only the suffix after the request's prefix, which may be long.
@@ -137,10 +151,32 @@ mod tests {
         }
         store.compact(store.revision());
         let found =
-            SizeWalk::for_largest(store.revision()).step(&store.view(), &mut WorkBudget::new(u32::MAX));
+            SizeWalk::for_largest(store.revision(), 0).step(&store.view(), &mut WorkBudget::new(u32::MAX));
         let SliceStep::Done(found) = found else { panic!("the work suffices") };
         let rows: Vec<_> = found.prefixes.iter().map(|row| (&row.prefix[..], row.versions)).collect();
         assert_eq!(rows, [(&b"b/"[..], 1)]);
+    }
+
+    #[test]
+    fn a_sample_finds_the_sizes_of_large_prefixes() {
+        let mut store = Store::new(1);
+        for number in 0..30_000 {
+            let (prefix, bytes) = [("small", 10), ("small", 10), ("medium", 400)][number % 3];
+            change(&mut store, &format!("{prefix}/{number}"), Some(&vec![0; bytes]));
+        }
+        change(&mut store, "large/1", Some(&vec![0; 500_000]));
+
+        let [exact, sampled] = [0, store.bytes().total].map(|bytes| {
+            let found = SizeWalk::for_largest(store.revision(), bytes)
+                .step(&store.view(), &mut WorkBudget::new(u32::MAX));
+            let SliceStep::Done(found) = found else { panic!("the work suffices") };
+            found
+        });
+        assert!(sampled.total.is_some_and(|total| total.versions < 2 * SIZE_SAMPLES));
+        assert_eq!(sampled.prefixes.len(), 3);
+        for (exact, sampled) in exact.prefixes.iter().zip(&sampled.prefixes) {
+            assert!(exact.prefix == sampled.prefix && exact.bytes.abs_diff(sampled.bytes) < exact.bytes / 10);
+        }
     }
 
     #[test]
@@ -152,7 +188,8 @@ mod tests {
         change(&mut store, "/r/b/1", None);
         let request = SizeRequest { prefix: b"/r/".to_vec(), levels: 1, counts_keys: true };
         let mut walk = SizeWalk::new(request, store.revision());
-        let all = SizeWalk::for_largest(store.revision()).step(&store.view(), &mut WorkBudget::new(u32::MAX));
+        let all =
+            SizeWalk::for_largest(store.revision(), 0).step(&store.view(), &mut WorkBudget::new(u32::MAX));
         let SliceStep::Done(all) = all else { panic!("the work suffices") };
         assert_eq!(all.total.as_ref().map(|total| total.bytes), Some(store.bytes().total));
         assert_eq!(all.largest()[0].prefix, b"/r/a/");
