@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::machine::SimMachine;
 use super::machine::{EXPECTS_END_MARK, segment_name, segment_number};
 use super::network::peer_url;
 use super::plan::{FaultKind, RunPlan};
@@ -248,8 +249,13 @@ impl World {
             is_unaffected || machine.integrity.has_hidden_loss || !self.has_identity(*number)
         };
         let has_floor = |number: &usize| self.vote_floor_of(*number).is_some();
+        // Nobody can confirm a doubted member list if the only other intact member is new, and has no list yet.
+        let may_lead = |machine: &SimMachine| {
+            let has_list = machine.integrity.listed.as_ref().is_some_and(|list| !list.is_empty());
+            has_list && !machine.integrity.doubts_members
+        };
         let is_possible = match impaired {
-            [only] if self.voter_count() > 2 => !may_stop(only),
+            [only] if self.voter_count() > 2 => !may_stop(only) && self.machines.iter().any(may_lead),
             _ => self.plan.spares == 0 && self.can_elect(impaired) && impaired.iter().any(has_floor),
         };
         if !is_possible {

@@ -50,6 +50,8 @@ pub(super) struct OperationObservations {
     since: BTreeMap<(usize, usize), SimTime>,
     /// Since when only members with `--avoid-leading` have led.
     reluctant: Option<SimTime>,
+    /// When a member last led.
+    led_at: SimTime,
     has_alarm: bool,
     applied_max: u64,
     /// The applied index of [`FULL_MACHINE`] at its last turn.
@@ -198,6 +200,10 @@ impl World {
     pub(super) fn check_avoid_leading(&mut self, number: usize, leads: bool) {
         if !leads {
             return;
+        }
+        // Nobody can transfer leadership while there is no leader, as when a member without pre-vote returns.
+        if self.now > std::mem::replace(&mut self.observations.led_at, self.now) + 2 * self.plan.election {
+            self.observations.reluctant = None;
         }
         if !self.plan.flags_of(number).avoids_leading {
             self.observations.reluctant = None;
