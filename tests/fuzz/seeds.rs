@@ -11,6 +11,7 @@ use etchd_protocol::wire::dns;
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::grpc::{gzip, message, status};
 use etchd_protocol::wire::h2::frame::{self, FrameHead, PREFACE, flag, kind, setting};
+use etchd_sequencer::etcd::samples::announced_database;
 use etchd_state::api::codec::encode;
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::*;
@@ -37,6 +38,7 @@ pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
         "etcd_files" => vec![
             etcd_files([OLD_DATABASE, OLD_SNAPSHOT, OLD_LOG]),
             etcd_files([NEW_DATABASE, NEW_SNAPSHOT, NEW_LOG]),
+            announced_files(),
         ],
         "peers" => links(),
         "services" => vec![responses_of_services()],
@@ -355,6 +357,12 @@ fn etcd_files(files: [&[u8]; 3]) -> Vec<u8> {
     let files = files.map(|file| gzip::inflate(file, 1 << 20).expect("packed"));
     let length = |file: &[u8]| (file.len() as u32).to_le_bytes();
     [&length(&files[0])[..], &length(&files[1]), &files[0], &files[1], &files[2]].concat()
+}
+
+/// The input of `etcd_files` for a database that etchd sends to a peer.
+fn announced_files() -> Vec<u8> {
+    let database = announced_database(12, -1);
+    [&(database.len() as u64).to_le_bytes()[..], &database].concat()
 }
 
 /// What member 2 sends to member 1, on its own connections and on the streams that member 1 has requested.

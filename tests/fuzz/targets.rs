@@ -35,6 +35,7 @@ use etchd_protocol::wire::grpc::gzip;
 use etchd_protocol::wire::grpc::message::MessageAssembler;
 use etchd_protocol::wire::hpack::{FieldSink, HpackDecoder};
 use etchd_protocol::wire::protobuf;
+use etchd_sequencer::etcd::arriving::ArrivingDatabase;
 use etchd_sequencer::etcd::received::InstallMark;
 use etchd_sequencer::etcd::schema::KeyRecord;
 use etchd_sequencer::etcd::source::{EtcdSource, SourceFiles};
@@ -542,6 +543,8 @@ pub(crate) fn etcd_files(input: &[u8]) {
     let Some((lengths, files)) = input.split_first_chunk::<8>() else { return };
     let length = |at: usize| u32::from_le_bytes(lengths[at..at + 4].try_into().expect("four bytes")) as usize;
     let (database, rest) = files.split_at(length(0).min(files.len()));
+    arriving_database(database);
+
     let (snapshot, log) = rest.split_at(length(4).min(rest.len()));
     let name = SegmentName { sequence: 0, index: 0 };
     let files = SourceFiles {
@@ -559,6 +562,13 @@ pub(crate) fn etcd_files(input: &[u8]) {
             return;
         }
     }
+}
+
+/// A database that announces its records, in parts.
+fn arriving_database(database: &[u8]) -> Option<()> {
+    let mut arriving = ArrivingDatabase::announced_by(database.iter(), PageSource::HEAP)?;
+    database.chunks(1_001).try_for_each(|part| arriving.add(part).map(drop)).ok()?;
+    EtcdSource::from_other_pages(&arriving.finish().ok()?.0).map(drop).ok()
 }
 
 /// Member 1 or 2 of a cluster. Each requests the streams of the other.

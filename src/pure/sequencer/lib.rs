@@ -80,8 +80,9 @@
 //!    (`edge/member/shard/snapshots.rs`, `pure/consensus/peers/snapshots.rs`).
 //! 2. The member receives it while continuing to serve (`etcd/received.rs` issues the jobs, and
 //!    `edge/platform/disk/incoming.rs` executes them). If it fits in memory, it is converted to a checkpoint
-//!    in `member/received-snapshot` (`edge/member/import/installer.rs`). Otherwise it is stored there as it is,
-//!    unless the disk could never hold both forms (decision 0033).
+//!    in `member/received-snapshot` (`edge/member/import/installer.rs`), during the transfer if the sender is etchd
+//!    (`etcd/arriving.rs`). Otherwise it is stored there as it is, unless the disk could never hold both forms
+//!    (decision 0033).
 //! 3. Once the snapshot is complete and durable, Raft receives the message. If Raft accepts it, the node stops
 //!    applying (`node/install.rs`). Readers still see the old state, and writes wait.
 //! 4. A marker commits the member to the snapshot, and the WAL is replaced (`accept_received`). From here the

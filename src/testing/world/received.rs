@@ -17,6 +17,7 @@ use etchd_consensus::cluster::Member;
 use etchd_consensus::wal;
 use etchd_member::import::steps::{self, CheckpointFiles, ImportStore, StepError};
 use etchd_member::recovery::{RecoverError, RecoveryDirectory};
+use etchd_sequencer::etcd::arriving::ArrivingDatabase;
 use etchd_sequencer::etcd::import::{EtcdImport, ImportedState};
 use etchd_sequencer::etcd::received::{self, InstallMark, StateReplacer};
 use etchd_sequencer::etcd::source::EtcdSource;
@@ -32,6 +33,8 @@ pub(super) const RECEIVED: &str = "received-snapshot/";
 const DATABASE: &str = "received-snapshot/db";
 const MARK: &str = "received-snapshot/ready";
 pub(super) const CONVERTED: &str = "received-snapshot/etchd/";
+/// The parts in which a database is converted. Most end inside a page.
+const ARRIVING_BYTES: usize = 3_001;
 
 impl World {
     /// Carries out one step of storing the snapshot that another member sends. A step that fails discards the
@@ -96,8 +99,11 @@ impl World {
         let mark = InstallMark::parse(mark).expect("it was just written");
         let skips_syncs = self.injected_bug == Some(InjectedBug::M67);
         let files = ConvertedSnapshot { machine: RefCell::new(machine), skips_syncs };
-        let converted = begin_import(&database, mark, self.injected_bug)
-            .and_then(|it| write_imported_segments(it, &files, usize::MAX));
+        let converted = match ArrivingDatabase::announced_by(database.iter(), SimDataDirectory::PAGES) {
+            Some(arriving) => convert_in_parts(arriving, &database, mark, self.injected_bug, &files),
+            None => begin_import(&database, mark, self.injected_bug)
+                .and_then(|it| write_imported_segments(it, &files, usize::MAX)),
+        };
         let (imported, images) = converted.map_err(|error| match error {
             NotStarted::Disk | NotStarted::Flags => DiskError::Io,
             NotStarted::Rejected(why) => panic!("a peer has sent an invalid snapshot: {why}"),
@@ -167,15 +173,48 @@ impl SimMachine {
     }
 }
 
-/// Starts converting a received etcd database to etchd's format. First replaces its last member by an outdated record,
-/// to test that the import takes the members from `mark` instead.
+fn rejected(error: impl ToString) -> NotStarted {
+    NotStarted::Rejected(error.to_string())
+}
+
+/// Converts a database as a server does while it arrives, and writes its segments to `files`.
+fn convert_in_parts(
+    mut arriving: ArrivingDatabase,
+    database: &[u8],
+    mark: InstallMark,
+    bug: Option<InjectedBug>,
+    files: &impl CheckpointFiles<Error = DiskError>,
+) -> Result<(ImportedState, Vec<Arc<AppendBuf>>), NotStarted> {
+    let mut images = Vec::new();
+    for part in database.chunks(ARRIVING_BYTES) {
+        let full = arriving.add(part).map_err(rejected)?;
+        images.extend(full.iter().map(|segment| Arc::clone(&segment.image)));
+        steps::write_segments(files, full.into_iter().map(|it| (it, None)), usize::MAX, FileContent::Image)?;
+    }
+
+    let (pages, records) = arriving.finish().map_err(rejected)?;
+    let import = import_outdated(EtcdSource::from_other_pages(&pages).map_err(rejected)?, mark, bug)?;
+    let (imported, last) =
+        write_imported_segments(import.after(records).map_err(rejected)?, files, usize::MAX)?;
+    Ok((imported, [images, last].concat()))
+}
+
+/// Starts converting a received etcd database to etchd's format.
 fn begin_import(
     database: &[u8],
+    mark: InstallMark,
+    bug: Option<InjectedBug>,
+) -> Result<EtcdImport<'_>, NotStarted> {
+    import_outdated(EtcdSource::from_database(database).map_err(rejected)?, mark, bug)
+}
+
+/// Starts an import. First replaces the last member by an outdated record, to test that the import takes the members
+/// from `mark` instead.
+fn import_outdated(
+    mut source: EtcdSource<'_>,
     mut mark: InstallMark,
     bug: Option<InjectedBug>,
 ) -> Result<EtcdImport<'_>, NotStarted> {
-    let mut source =
-        EtcdSource::from_database(database).map_err(|error| NotStarted::Rejected(error.to_string()))?;
     // The database of etcd 3.5 has a member as it was added, perhaps as a learner.
     if let Some(member) = source.tables.membership.members.last_mut() {
         *member = Member {
@@ -199,7 +238,7 @@ fn write_imported_segments(
     let (mut segments, mut images) = (Vec::new(), Vec::new());
     while let Some(segment) = import.next_segment().map_err(StepError::Source)? {
         images.push(Arc::clone(&segment.image));
-        segments.push((segment, import.manifest()));
+        segments.push((segment, Some(import.manifest())));
     }
     steps::write_segments(files, segments, step_bytes, FileContent::Image)?;
     Ok((import.finish(), images))

@@ -5,21 +5,23 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 
-use super::received::{LockedFiles, begin_snapshot_import, check_records};
-use super::writer::{ImportWriter, SegmentPolicy, copy};
+use super::received::{LockedFiles, begin_snapshot_import, check_records, unusable_snapshot};
+use super::writer::{ImportWriter, SegmentPolicy, copy, write_beside};
 use super::{ImportFailure, disk_failed, failed, steps};
 use crate::recovery::{RecoveryDirectory, recover_error};
 use etchd_platform::disk::{
-    DataDirectory, JobThrottle, SnapshotInstall, TransientDatabase, with_huge_pages_if_large,
+    DataDirectory, JobThrottle, SnapshotArrival, SnapshotInstall, TransientDatabase, with_huge_pages_if_large,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{memory, system};
-use etchd_sequencer::etcd::import::EtcdImport;
+use etchd_sequencer::etcd::arriving::ArrivingDatabase;
+use etchd_sequencer::etcd::import::{EtcdImport, ImportedState};
 use etchd_sequencer::etcd::received::{InstallMark, SharedOutputs, accept_received, install_received};
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::memory_to_hold;
-use etchd_state::checkpoint::RestoredState;
+use etchd_state::checkpoint::{CorruptFile, RestoredState};
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::limits::import::WORKING_BYTES;
 
@@ -62,8 +64,7 @@ impl SnapshotInstaller {
             // The database is still in memory.
             let fits =
                 keeps_images && !before.is_tight_for_start(bytes.max(records), imported.manifest.marks.keys);
-            let loaded =
-                fits.then(|| steps::load_images::<DataDirectory>(&imported, images, Clock.entropy_u64()));
+            let loaded = fits.then(|| load_images(&imported, images));
             (imported, loaded)
         };
         // Nothing can be resumed without the database.
@@ -72,9 +73,43 @@ impl SnapshotInstaller {
             with_huge_pages_if_large(bytes, || copy(import, directory, &writer, segments, release, load))?;
         drop(database);
         steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
-        loaded
-            .transpose()
-            .map_err(|corruption| ImportFailure::new(format!("{}: {}", corruption.file, corruption.kind), ""))
+        loaded.transpose()
+    }
+
+    /// Converts a database to a checkpoint while it arrives, and returns the new state.
+    fn convert_and_load_arriving(
+        &self,
+        mut database: ArrivingDatabase,
+        arrivals: Receiver<SnapshotArrival>,
+        throttle: &JobThrottle,
+    ) -> Result<RestoredState, ImportFailure> {
+        let (directory, data) = (self.data.received().directory(), self.files(throttle).open_converted()?);
+        let writer = ImportWriter { data: &data, throttle: throttle.clone() };
+
+        let (imported, state) = write_beside(&writer, SegmentPolicy::Kept, |mut queue| {
+            let mark = loop {
+                let parts = match arrivals.recv().map_err(unusable_snapshot)? {
+                    SnapshotArrival::Parts(parts) => parts,
+                    SnapshotArrival::End(mark) => break mark,
+                };
+                for part in parts {
+                    let full = database.add(&part).map_err(unusable_snapshot)?;
+                    full.into_iter().try_for_each(|segment| queue.push(segment, None))?;
+                }
+            };
+
+            let (pages, records) = database.finish().map_err(unusable_snapshot)?;
+            let source = EtcdSource::from_other_pages(&pages).map_err(unusable_snapshot)?;
+            let mark = mark_of(&source, &mark).map_err(unusable_snapshot)?;
+            let import = mark.import(source, DataDirectory::PAGES).and_then(|import| import.after(records));
+            let mut import = import.map_err(unusable_snapshot)?;
+            let images = queue.finish_with(&mut import, directory, |_| Ok(()))?;
+
+            let imported = import.finish();
+            load_images(&imported, images).map(|state| (imported, state))
+        })?;
+        steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
+        Ok(state)
     }
 
     /// True if converting the received database needs memory or disk space that the member's old state still uses.
@@ -101,6 +136,19 @@ impl SnapshotInstall for SnapshotInstaller {
         let mark = checked_mark(database.bytes(), mark)?;
         let state = self.convert_and_load(database, mark, throttle)?;
         self.outputs.lock().state = state;
+        Ok(())
+    }
+
+    fn convert_arriving(
+        &self,
+        database: ArrivingDatabase,
+        arrivals: Receiver<SnapshotArrival>,
+        throttle: &JobThrottle,
+    ) -> io::Result<()> {
+        let bytes = database.bytes();
+        let state =
+            with_huge_pages_if_large(bytes, || self.convert_and_load_arriving(database, arrivals, throttle))?;
+        self.outputs.lock().state = Some(state);
         Ok(())
     }
 
@@ -150,14 +198,27 @@ fn has_working_memory() -> bool {
     memory.used.saturating_add(WORKING_BYTES) <= memory.hard_limit
 }
 
+/// Builds the state from its segments in memory.
+fn load_images(
+    imported: &ImportedState,
+    images: Vec<Arc<AppendBuf>>,
+) -> Result<RestoredState, ImportFailure> {
+    steps::load_images::<DataDirectory>(imported, images, Clock.entropy_u64())
+        .map_err(|CorruptFile { file, kind, .. }| ImportFailure::new(format!("{file}: {kind}"), ""))
+}
+
 fn parse_mark(mark: &str) -> io::Result<InstallMark> {
     InstallMark::parse(mark).ok_or_else(|| io::Error::other("its member list is invalid"))
 }
 
-/// Parses the text of a snapshot's install marker. Fails if the database is ahead of the marker's Raft index.
+/// Like [`mark_of`], for a whole database.
 fn checked_mark(database: &[u8], mark: &str) -> io::Result<InstallMark> {
-    let source = EtcdSource::from_database(database).map_err(|error| io::Error::other(error.to_string()))?;
+    mark_of(&EtcdSource::from_database(database).map_err(|error| io::Error::other(error.to_string()))?, mark)
+}
+
+/// Parses the text of a snapshot's install marker. Fails if the database is ahead of the marker's Raft index.
+fn mark_of(source: &EtcdSource<'_>, mark: &str) -> io::Result<InstallMark> {
     let mark = parse_mark(mark)?;
-    mark.check_position(&source).map_err(io::Error::other)?;
+    mark.check_position(source).map_err(io::Error::other)?;
     Ok(mark)
 }

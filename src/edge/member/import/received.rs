@@ -98,7 +98,7 @@ pub(super) fn check_records(database: &[u8], mark: InstallMark) -> Result<(), Im
     Ok(())
 }
 
-fn unusable_snapshot(error: impl std::fmt::Display) -> ImportFailure {
+pub(super) fn unusable_snapshot(error: impl std::fmt::Display) -> ImportFailure {
     ImportFailure::corrupt_snapshot(format!("the snapshot received from a peer is unusable: {error}"))
 }
 

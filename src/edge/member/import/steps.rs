@@ -136,7 +136,7 @@ fn read_written<S: ImportStore>(store: &S) -> Option<(Manifest, CheckedImage)> {
     Some((manifest, checked))
 }
 
-/// Writes the segments as they arrive. Each comes with a manifest that includes it, and the latest manifest is
+/// Writes the segments as they arrive. Each may come with a manifest that includes it, and the latest manifest is
 /// written every `step_bytes` bytes, so that an interrupted import can resume there. `content` says how each
 /// segment is written.
 ///
@@ -144,7 +144,7 @@ fn read_written<S: ImportStore>(store: &S) -> Option<(Manifest, CheckedImage)> {
 /// The store failed.
 pub fn write_segments<S: CheckpointFiles>(
     store: &S,
-    segments: impl IntoIterator<Item = (SealedSegment, Manifest)>,
+    segments: impl IntoIterator<Item = (SealedSegment, Option<Manifest>)>,
     step_bytes: usize,
     mut content: impl FnMut(Arc<AppendBuf>) -> FileContent,
 ) -> Result<(), S::Error> {
@@ -153,12 +153,14 @@ pub fn write_segments<S: CheckpointFiles>(
         let mut last = None;
         let batch = next_batch(segments.by_ref().map(|(segment, manifest)| {
             unnamed_bytes += segment.image.len();
-            last = Some(manifest);
+            last = manifest;
             (FileName::Records(segment.file), content(segment.image))
         }));
-        let Some(manifest) = last else { return Ok(()) };
+        if batch.is_empty() {
+            return Ok(());
+        }
         store.write(batch)?;
-        if unnamed_bytes >= step_bytes {
+        if let Some(manifest) = last.filter(|_| unnamed_bytes >= step_bytes) {
             write_manifest(store, &manifest)?;
             unnamed_bytes = 0;
         }

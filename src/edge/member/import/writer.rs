@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use super::steps::{self, CheckpointFiles, ImportStore};
@@ -11,13 +12,15 @@ use super::{ImportFailure, disk_failed, rejected};
 use etchd_platform::disk::{DataDirectory, DiskError, JobThrottle};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_sequencer::etcd::import::EtcdImport;
+use etchd_state::checkpoint::Manifest;
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::limits::import::STEP_BYTES;
 use etchd_store::files::{FileContent, FileName, SyncBatch};
+use etchd_store::mvcc::SealedSegment;
 
 /// How many segments may be queued for writing before the reader blocks.
 const SEGMENTS_AHEAD: usize = 2;
-/// The queue limit for segments that stay in memory anyway. Each holds a copy of the manifest.
+/// The queue limit for segments that stay in memory anyway.
 const KEPT_SEGMENTS_AHEAD: usize = 256;
 
 /// The checkpoint files of a directory that is being filled.
@@ -78,6 +81,62 @@ pub(super) enum SegmentPolicy {
     Kept,
 }
 
+/// The queue of the thread that writes segments. Dropping it lets that thread write its last batch.
+pub(super) struct SegmentQueue {
+    sender: SyncSender<(SealedSegment, Option<Manifest>)>,
+    policy: SegmentPolicy,
+    kept: Vec<Arc<AppendBuf>>,
+}
+
+impl SegmentQueue {
+    /// Queues a segment. `manifest` includes it, if the import can be resumed.
+    pub(super) fn push(
+        &mut self,
+        segment: SealedSegment,
+        manifest: Option<Manifest>,
+    ) -> Result<(), ImportFailure> {
+        self.kept.extend((self.policy == SegmentPolicy::Kept).then(|| Arc::clone(&segment.image)));
+        // `write_beside` replaces this error by that of the writer.
+        self.sender.send((segment, manifest)).map_err(|_| ImportFailure::new("the writer has failed", ""))
+    }
+
+    /// Converts and queues the remaining records of `import`, and calls `after_each` after each segment. Returns the
+    /// segments that stay in memory. `source` is the path for error messages.
+    pub(super) fn finish_with(
+        mut self,
+        import: &mut EtcdImport<'_>,
+        source: &Path,
+        mut after_each: impl FnMut(&EtcdImport<'_>) -> Result<(), ImportFailure>,
+    ) -> Result<Vec<Arc<AppendBuf>>, ImportFailure> {
+        while let Some(segment) = import.next_segment().map_err(rejected(source))? {
+            after_each(import)?;
+            self.push(segment, (self.policy == SegmentPolicy::Resumable).then(|| import.manifest()))?;
+        }
+        Ok(self.kept)
+    }
+}
+
+/// Runs `convert` while another thread writes the segments that it queues. If it fails, the rest is not written.
+pub(super) fn write_beside<T>(
+    writer: &ImportWriter<'_>,
+    policy: SegmentPolicy,
+    convert: impl FnOnce(SegmentQueue) -> Result<T, ImportFailure>,
+) -> Result<T, ImportFailure> {
+    let is_kept = policy == SegmentPolicy::Kept;
+    let content = if is_kept { FileContent::Uncached } else { FileContent::Image };
+    let (sender, queued) = sync_channel(if is_kept { KEPT_SEGMENTS_AHEAD } else { SEGMENTS_AHEAD });
+    let has_failed = AtomicBool::new(false);
+    let wanted = queued.into_iter().take_while(|_| !has_failed.load(Ordering::Relaxed));
+
+    thread::scope(|scope| {
+        let writer = scope.spawn(move || steps::write_segments(writer, wanted, STEP_BYTES, content));
+        let converted = convert(SegmentQueue { sender, policy, kept: Vec::new() });
+        has_failed.store(converted.is_err(), Ordering::Relaxed);
+        writer.join().expect("the writer does not panic").map_err(disk_failed)?;
+        converted
+    })
+}
+
 /// Converts all records of `import` into segments while another thread writes them, and shows the progress. `source` is
 /// the path for error messages. After each segment, `release` may free the source's byte ranges in
 /// [`EtcdImport::consumed`]. `finish` gets the segments kept in memory, while the last ones are still being written.
@@ -95,29 +154,13 @@ pub(super) fn copy<'a, T>(
         progress.update("importing", done, total);
     };
     note(&import);
-    let (is_kept, mut kept) = (segments == SegmentPolicy::Kept, Vec::new());
-    let step_bytes = if segments == SegmentPolicy::Resumable { STEP_BYTES } else { usize::MAX };
-    let content = if is_kept { FileContent::Uncached } else { FileContent::Image };
-    let copied = thread::scope(|scope| {
-        let (full, segments) = sync_channel(if is_kept { KEPT_SEGMENTS_AHEAD } else { SEGMENTS_AHEAD });
-        let writer = scope.spawn(move || steps::write_segments(writer, segments, step_bytes, content));
-        let mut read = || {
-            while let Some(segment) = import.next_segment().map_err(rejected(source))? {
-                release(import.consumed())?;
-                kept.extend(is_kept.then(|| Arc::clone(&segment.image)));
-                if full.send((segment, import.manifest())).is_err() {
-                    // The writer has failed, and its result says why.
-                    return Ok(false);
-                }
-                note(&import);
-            }
-            Ok(true)
-        };
-        let is_whole: Result<bool, ImportFailure> = read();
-        drop(full);
-        let finished = is_whole?.then(|| finish(import, kept));
-        writer.join().expect("the writer does not panic").map_err(disk_failed)?;
-        Ok(finished.expect("the writer has got all segments"))
+
+    let copied = write_beside(writer, segments, |queue| {
+        let kept = queue.finish_with(&mut import, source, |import| {
+            note(import);
+            release(import.consumed())
+        })?;
+        Ok(finish(import, kept))
     });
     progress.end();
     copied

@@ -13,6 +13,7 @@ use etchd_consensus::raft::{HardState, MemberId, Message, SnapshotMeta};
 use etchd_consensus::wal::WalIdentity;
 use etchd_platform::io::{FileError, FileIo};
 use etchd_platform::log::repeats::RepeatedWarnings;
+use etchd_sequencer::etcd::arriving::announced_revision;
 use etchd_sequencer::etcd::received::{DatabaseReceiver, InstallMark, JobResult, SharedOutputs};
 use etchd_sequencer::etcd::snap::{self, encode_store};
 use etchd_sequencer::etcd::snapshot::{SnapshotGenerator, SnapshotParts};
@@ -74,8 +75,13 @@ impl SnapshotTransfers {
                 self.begin_incoming(peers, node, connection, message, &data, now)
             }
             SnapshotEvent::Part { connection, bytes } if comes_by(connection) => {
+                let revision = (self.bytes == 0).then(|| announced_revision(&bytes)).flatten();
                 self.bytes += bytes.len() as u64;
                 self.receiver.add(bytes);
+                if let Some(revision) = revision {
+                    node.handle_event(NodeEvent::SnapshotArriving(revision), now);
+                    return true;
+                }
             }
             SnapshotEvent::Ends(connection) if comes_by(connection) => {
                 // The term and vote are filled in by `accept`, once Raft has accepted the snapshot.
@@ -258,7 +264,7 @@ impl OutgoingSnapshot {
     fn new(message: Message, view: &View) -> OutgoingSnapshot {
         let version = view.cluster_version.as_deref().unwrap_or_default();
         let head = Some((message, encode_store(&view.members, &view.removed_members.ids, version)));
-        let snapshot = SnapshotGenerator::new(view);
+        let snapshot = SnapshotGenerator::for_peer(view);
         OutgoingSnapshot {
             pinned: snapshot.pinned(),
             head,

@@ -1,7 +1,8 @@
 //! Stores a snapshot while a peer sends it.
 //!
-//! A snapshot that fits stays in memory, and only its converted form is written. A larger one goes to a file.
-//! Either way, it needs free disk space for one copy (decision 0033).
+//! A snapshot that fits stays in memory, and only its converted form is written: while it arrives if it comes from
+//! etchd, and otherwise afterwards. A larger one goes to a file. Either way, it needs free disk space for one copy
+//! (decision 0033).
 
 use std::fs::{self, File};
 use std::io;
@@ -9,10 +10,12 @@ use std::mem;
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 
 use bytes::Bytes;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
+use super::conversion::{ConversionThread, SnapshotArrival};
 use super::durable::{SyncPolicy, sync_directory, sync_parent};
 use super::error::{classify_file_error, ignore_failed_cleanup};
 use super::evidence::CorruptionEvidence;
@@ -20,9 +23,11 @@ use super::held::HeldDirectory;
 use super::received::{DATABASE, ReceivedFiles};
 use super::throttle::JobThrottle;
 use crate::io::FileError;
+use crate::os::huge_pages::STORE_PAGES;
 use crate::os::shrinking::ShrinkingBuffer;
 use crate::os::system::{self, MappedFile};
 use crate::os::{memory, restart};
+use etchd_sequencer::etcd::arriving::ArrivingDatabase;
 use etchd_sequencer::etcd::bolt::declared_database_bytes;
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
@@ -78,6 +83,17 @@ pub trait SnapshotInstall: Send + Sync {
     /// The database is corrupt, or a write or sync failed.
     fn convert(&self, database: TransientDatabase, mark: &str, throttle: &JobThrottle) -> io::Result<()>;
 
+    /// Like [`SnapshotInstall::convert`], for a database that has only begun to arrive.
+    ///
+    /// # Errors
+    /// As there, or the snapshot was abandoned.
+    fn convert_arriving(
+        &self,
+        database: ArrivingDatabase,
+        arrivals: Receiver<SnapshotArrival>,
+        throttle: &JobThrottle,
+    ) -> io::Result<()>;
+
     /// Frees the memory that the last conversion has kept.
     fn discard(&self);
 
@@ -111,6 +127,7 @@ enum ReceiveBuffer {
     /// Its capacity is the announced size.
     Memory(Vec<u8>),
     File(BulkFile),
+    Converting(ConversionThread),
 }
 
 /// Runs the [`ReceiveJob`]s of one snapshot at a time.
@@ -154,7 +171,7 @@ impl ReceiveRunner {
                 self.may_free_evidence = may_free_evidence;
                 self.begin(follows_failure)
             }
-            ReceiveJob::Add(parts) => self.add(&parts, throttle),
+            ReceiveJob::Add(parts) => self.add(parts, throttle),
             ReceiveJob::Finish(mark) => self.finish(&mark, throttle),
             ReceiveJob::Discard => self.discard(),
             ReceiveJob::Accept(mark) => return self.installer.accept(&mark).map_err(FileError::Failed),
@@ -201,12 +218,12 @@ impl ReceiveRunner {
         self.files.create()
     }
 
-    /// Appends parts to the database. The first parts announce its size, which decides between memory and a file.
-    fn add(&mut self, parts: &[Bytes], throttle: &JobThrottle) -> io::Result<()> {
+    /// Appends parts to the database. The first parts decide where it goes.
+    fn add(&mut self, parts: Vec<Bytes>, throttle: &JobThrottle) -> io::Result<()> {
         let bytes: usize = parts.iter().map(Bytes::len).sum();
         match &mut self.buffer {
             ReceiveBuffer::Empty => {
-                self.buffer = self.choose_buffer(declared_database_bytes(parts.iter().flatten()))?;
+                self.buffer = self.choose_buffer(&parts, throttle)?;
                 self.add(parts, throttle)
             }
             ReceiveBuffer::Memory(database) if bytes <= database.capacity() - database.len() => {
@@ -217,8 +234,8 @@ impl ReceiveRunner {
             // The database is longer than announced.
             ReceiveBuffer::Memory(database) => {
                 let received = mem::take(database);
-                self.buffer = self.choose_buffer(None)?;
-                self.add(&[received.into()], throttle)?;
+                self.buffer = self.create_file()?;
+                self.add(vec![received.into()], throttle)?;
                 self.add(parts, throttle)
             }
             ReceiveBuffer::File(file) => {
@@ -229,24 +246,38 @@ impl ReceiveRunner {
                 if begins_step && memory::measure().must_trim_for_transfer() {
                     system::return_freed_memory();
                 }
-                file.append_parts(parts, throttle)
+                file.append_parts(&parts, throttle)
             }
+            ReceiveBuffer::Converting(conversion) => conversion.add(parts),
         }
     }
 
-    /// Chooses memory if the announced size is known and fits, and otherwise a file. Fails if the disk has no space
-    /// for that size.
-    fn choose_buffer(&self, announced: Option<u64>) -> io::Result<ReceiveBuffer> {
-        if let Some(bytes) = announced {
-            self.make_space(bytes.saturating_add(SNAPSHOT_SPACE_BYTES))?;
-            let mut database = Vec::new();
-            if memory::measure().can_spare(bytes.saturating_add(WORKING_BYTES))
-                && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
-            {
-                system::prefer_huge_pages(database.spare_capacity_mut());
-                return Ok(ReceiveBuffer::Memory(database));
-            }
+    /// Chooses the fastest way for which the size that the `first` parts declare is known and fits in memory. Fails if
+    /// the disk has no space for that size.
+    fn choose_buffer(&self, first: &[Bytes], throttle: &JobThrottle) -> io::Result<ReceiveBuffer> {
+        let Some(bytes) = declared_database_bytes(first.iter().flatten()) else { return self.create_file() };
+        self.make_space(bytes.saturating_add(SNAPSHOT_SPACE_BYTES))?;
+        let memory = memory::measure();
+        if !memory.can_spare(bytes.saturating_add(WORKING_BYTES)) {
+            return self.create_file();
         }
+
+        let arriving = ArrivingDatabase::announced_by(first.iter().flatten(), STORE_PAGES);
+        if let Some(database) = arriving.filter(|database| database.fits(memory)) {
+            let (installer, throttle) = (Arc::clone(&self.installer), throttle.clone());
+            let convert = move |arrivals| installer.convert_arriving(database, arrivals, &throttle);
+            return ConversionThread::start(convert).map(ReceiveBuffer::Converting);
+        }
+
+        let mut database = Vec::new();
+        if !usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok()) {
+            return self.create_file();
+        }
+        system::prefer_huge_pages(database.spare_capacity_mut());
+        Ok(ReceiveBuffer::Memory(database))
+    }
+
+    fn create_file(&self) -> io::Result<ReceiveBuffer> {
         let directory = HeldDirectory::at(self.files.directory().to_owned());
         BulkFile::create(&directory, DATABASE, PageCache::Fill, SyncPolicy::On).map(ReceiveBuffer::File)
     }
@@ -271,18 +302,25 @@ impl ReceiveRunner {
     /// Checks the complete database and makes it durable. A database in memory is converted now, and so is a file
     /// that would not fit beside its conversion. Any other file is converted during the install.
     fn finish(&mut self, mark: &str, throttle: &JobThrottle) -> io::Result<()> {
-        let transient = match mem::take(&mut self.buffer) {
+        let convert = |runner: &ReceiveRunner, database| runner.installer.convert(database, mark, throttle);
+        let converted = match mem::take(&mut self.buffer) {
             ReceiveBuffer::Empty => {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty"));
             }
             ReceiveBuffer::Memory(database) => {
                 self.check_fits_in_memory(&database, memory::measure())?;
-                Some(TransientDatabase::Memory(ShrinkingBuffer::new(database)))
+                Some(convert(self, TransientDatabase::Memory(ShrinkingBuffer::new(database))))
             }
-            ReceiveBuffer::File(file) => self.finish_file(file, mark)?,
+            ReceiveBuffer::File(file) => {
+                self.finish_file(file, mark)?.map(|database| convert(self, database))
+            }
+            ReceiveBuffer::Converting(conversion) => {
+                (self.state_bytes, self.outgrown) = (0, 0);
+                Some(conversion.finish(mark))
+            }
         };
-        if let Some(database) = transient {
-            self.installer.convert(database, mark, throttle)?;
+
+        if converted.transpose()?.is_some() {
             // Without space for its WAL, the member could not start.
             self.files.require_space(SNAPSHOT_SPACE_BYTES / 2)?;
         }
@@ -330,7 +368,7 @@ mod tests {
 
     use super::*;
     use crate::disk::{DataDirectory, MEMBER, ScratchDir};
-    use etchd_sequencer::etcd::samples::long_database;
+    use etchd_sequencer::etcd::samples::{announced_database, long_database};
 
     /// Stores the database instead of converting it.
     impl SnapshotInstall for Mutex<Vec<u8>> {
@@ -341,6 +379,25 @@ mod tests {
         fn convert(&self, database: TransientDatabase, _: &str, _: &JobThrottle) -> io::Result<()> {
             *self.lock().unwrap() = database.bytes().to_vec();
             Ok(())
+        }
+
+        /// Stores the parts and then the mark. Rejects a part of one byte.
+        fn convert_arriving(
+            &self,
+            _: ArrivingDatabase,
+            arrivals: Receiver<SnapshotArrival>,
+            _: &JobThrottle,
+        ) -> io::Result<()> {
+            arrivals.iter().try_for_each(|arrival| {
+                match arrival {
+                    SnapshotArrival::Parts(parts) if parts[0].len() == 1 => {
+                        return Err(io::ErrorKind::InvalidData.into());
+                    }
+                    SnapshotArrival::Parts(parts) => self.lock().unwrap().extend(parts.concat()),
+                    SnapshotArrival::End(_) => self.lock().unwrap().extend(b"end"),
+                }
+                Ok(())
+            })
         }
 
         fn discard(&self) {
@@ -411,6 +468,17 @@ mod tests {
         receive(&mut incoming, &database).expect("it fits");
         assert!(converted.lock().unwrap().is_empty(), "the earlier one was discarded");
         assert!(fs::read(incoming.files.database()).expect("it is there") == database);
+    }
+
+    #[test]
+    fn an_announced_database_is_converted_while_it_arrives_and_discarded_if_that_fails() {
+        let (converted, database) = (Arc::new(Mutex::new(Vec::new())), announced_database(100, -1));
+        let (_scratch, mut incoming) = incoming(converted.clone());
+        receive(&mut incoming, &database).expect("it fits");
+        assert!(*converted.lock().unwrap() == [&database[..], b"end"].concat());
+
+        assert!(receive(&mut incoming, &database[..701]).is_err());
+        assert!(converted.lock().unwrap().is_empty() && !incoming.files.directory().exists());
     }
 
     #[test]

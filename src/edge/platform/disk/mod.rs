@@ -10,6 +10,7 @@
 //! and where a data directory keeps these files (`platform::datadir`).
 
 mod bulk;
+mod conversion;
 mod directory;
 mod discarded;
 mod durable;
@@ -38,6 +39,7 @@ mod throttle;
 mod verify;
 mod writes;
 
+pub use conversion::SnapshotArrival;
 pub use directory::DataDirectory;
 pub use durable::{SyncPolicy, sync_directory, sync_parent, write_file};
 pub use error::{DiskError, advice_on};

@@ -10,7 +10,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::bolt::{BucketPairs, TransactionId};
+use super::bolt::{BoltError, BucketPairs, TransactionId};
+use super::converter::{DecodedPair, RecordConverter};
 use super::membership::EtcdMembership;
 use super::schema::{self, ChangeKind, EtcdTables, KeyRecord, RevisionKey};
 use super::source::{EtcdSource, MemberIdentity};
@@ -18,11 +19,11 @@ use etchd_consensus::cluster::joining::is_too_old;
 use etchd_consensus::cluster::{self, ETCD_VERSION, Member, RemovedMembers, major_minor};
 use etchd_consensus::raft::{Entry, HardState, MemberId};
 use etchd_consensus::wal::{self, RecoveryStart};
-use etchd_state::checkpoint::{Manifest, ReplicatedState, SegmentEntry};
+use etchd_state::checkpoint::{Manifest, ReplicatedState};
 use etchd_state::lease::LeaseTable;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_store::mvcc::{CheckedImage, ForeignLog, ForeignRecord, SealedSegment, StoreMetadata};
+use etchd_store::mvcc::{CheckedImage, ForeignLog, SealedSegment, StoreMetadata};
 use etchd_store::revfile;
 
 /// What the member will be after the import.
@@ -131,12 +132,7 @@ impl std::error::Error for ImportError {}
 pub struct EtcdImport<'a> {
     records: BucketPairs<'a>,
     transaction_id: TransactionId,
-    log: ForeignLog,
-    /// The segments returned so far.
-    segments: Vec<SegmentEntry>,
-    /// The number of keys that have a version in the segments. It may be slightly too high.
-    keys: u64,
-    compact_revision: Revision,
+    converted: RecordConverter,
     /// The number by which the revision still has to be raised.
     bump: Option<Revision>,
     /// A pair that did not fit into the last segment.
@@ -151,13 +147,6 @@ pub struct EtcdImport<'a> {
     /// True if the cluster has other members, which know what is committed.
     keeps_others: bool,
     is_restore: bool,
-}
-
-/// A record with the pair from which it was decoded.
-struct DecodedPair<'a> {
-    record: KeyRecord<'a>,
-    key: &'a [u8],
-    message: &'a [u8],
 }
 
 /// The parts of the state that are written after the segments.
@@ -252,13 +241,11 @@ impl<'a> EtcdImport<'a> {
         // `etcdutl snapshot restore` leaves term 1, and the first election ends it.
         let is_restore = options.import_as == ImportAs::ItselfAlone || identity.hard_state.term <= Term(1);
         let compactions = [tables.scheduled_compaction, tables.finished_compaction];
+        let compact_revision = compactions.into_iter().flatten().max().unwrap_or(-1);
         Ok(EtcdImport {
             records,
             transaction_id,
-            log: ForeignLog::new(options.pages),
-            segments: Vec::new(),
-            keys: 0,
-            compact_revision: compactions.into_iter().flatten().max().unwrap_or(-1),
+            converted: RecordConverter::new(compact_revision, options.pages),
             bump: (options.revision_bump > 0).then_some(options.revision_bump),
             next: None,
             consumed: Vec::new(),
@@ -297,11 +284,22 @@ impl<'a> EtcdImport<'a> {
             return Ok(false);
         }
         let bytes = written.segments.iter().map(|segment| segment.bytes - revfile::HEADER_BYTES as u64);
-        self.log = ForeignLog::after(last, bytes.sum(), self.pages);
+        self.converted.log = ForeignLog::after(last, bytes.sum(), self.pages);
         self.records = records;
-        self.keys = written.marks.keys;
-        self.segments.clone_from(&written.segments);
+        self.converted.keys = written.marks.keys;
+        self.converted.segments.clone_from(&written.segments);
         Ok(true)
+    }
+
+    /// Continues after the records that were converted while the source arrived, and that it therefore lacks.
+    ///
+    /// # Errors
+    /// Those were not all of its records, or were converted for another compact revision.
+    pub fn after(mut self, converted: RecordConverter) -> Result<EtcdImport<'a>, ImportError> {
+        if converted.compact_revision != self.converted.compact_revision || self.next_pair()?.is_some() {
+            return Err(schema::SchemaError::Bolt(BoltError::NotAsAnnounced).into());
+        }
+        Ok(EtcdImport { converted, ..self })
     }
 
     /// Reads records until a segment is full; `None` after the last segment.
@@ -311,23 +309,13 @@ impl<'a> EtcdImport<'a> {
     pub fn next_segment(&mut self) -> Result<Option<SealedSegment>, ImportError> {
         self.consumed.clear();
         while let Some(pair) = self.next_pair()? {
-            let record = foreign_record(&pair.record, pair.message);
-            if self.log.is_full(&record) {
+            if self.converted.is_full(&pair) {
                 self.next = Some(pair);
                 break;
             }
-            let corrupt = |_| schema::SchemaError::Pair { bucket: "key", key: pair.key.to_vec() };
-            self.log.add(&record).map_err(corrupt)?;
-            // A compaction leaves at most one version of each key.
-            self.keys += u64::from(record.version == 1 || record.main <= self.compact_revision);
+            self.converted.add(&pair)?;
         }
-        let segment = self.log.end_segment();
-        self.segments.extend(segment.iter().map(|segment| SegmentEntry {
-            file: segment.file,
-            bytes: segment.image.len() as u64,
-            dead: None,
-        }));
-        Ok(segment)
+        Ok(self.converted.end_segment())
     }
 
     /// The byte ranges of the database that the last [`EtcdImport::next_segment`] has finished with. This import
@@ -346,23 +334,22 @@ impl<'a> EtcdImport<'a> {
             Some(last) if last.end == page.start => last.end = page.end,
             _ => self.consumed.push(page),
         };
-        if let Some((key, message)) =
-            self.records.next_releasing_pages(leave).map_err(schema::SchemaError::Bolt)?
-        {
-            return Ok(Some(DecodedPair { record: KeyRecord::decode(key, message)?, key, message }));
+        if let Some(pair) = self.records.next_releasing_pages(leave).map_err(schema::SchemaError::Bolt)? {
+            return Ok(Some(DecodedPair::decode(pair)?));
         }
         let Some(bump) = self.bump.take() else { return Ok(None) };
-        let last = self.log.revision().max(self.compact_revision).max(1);
-        self.compact_revision = last.checked_add(bump).ok_or(ImportError::RevisionBump)?;
+        let last = self.converted.log.revision().max(self.converted.compact_revision).max(1);
+        self.converted.compact_revision = last.checked_add(bump).ok_or(ImportError::RevisionBump)?;
         // etcdutl marks a raised revision with such a record, and members include it in their hashes.
-        let change = ChangeKind::Put { create: self.compact_revision, version: 1, value: b"", lease: 0 };
-        let record = KeyRecord { main: self.compact_revision, sub: 0, key: b"", change };
-        Ok(Some(DecodedPair { record, key: b"", message: b"" }))
+        let change =
+            ChangeKind::Put { create: self.converted.compact_revision, version: 1, value: b"", lease: 0 };
+        let record = KeyRecord { main: self.converted.compact_revision, sub: 0, key: b"", change };
+        Ok(Some(DecodedPair { record, pair: (b"", b"") }))
     }
 
     /// The record bytes converted so far, and an estimate of the total.
     pub fn progress(&self) -> (u64, u64) {
-        let read = self.log.record_bytes();
+        let read = self.converted.log.record_bytes();
         // Both are 0 before the first record.
         (read, (read as f64 / self.records.fraction_read()) as u64)
     }
@@ -377,13 +364,13 @@ impl<'a> EtcdImport<'a> {
             },
             applied: self.applied,
             marks: StoreMetadata {
-                revision: self.log.revision().max(self.compact_revision).max(1),
-                compact_revision: self.compact_revision,
+                revision: self.converted.log.revision().max(self.converted.compact_revision).max(1),
+                compact_revision: self.converted.compact_revision,
                 cleaned_revision: 0,
-                next_file: self.log.next_file(),
-                keys: self.keys,
+                next_file: self.converted.log.next_file(),
+                keys: self.converted.keys,
             },
-            segments: self.segments.clone(),
+            segments: self.converted.segments.clone(),
             log: RecoveryStart::after(self.applied),
         }
     }
@@ -415,16 +402,6 @@ fn check_cluster(membership: &EtcdMembership, own: MemberId) -> Result<(), Impor
         }
         _ => Ok(()),
     }
-}
-
-/// Converts a decoded etcd record to the form that the store imports. `message` is its encoded `KeyValue`.
-fn foreign_record<'a>(record: &KeyRecord<'a>, message: &'a [u8]) -> ForeignRecord<'a> {
-    let (create, version, lease, value) = match record.change {
-        ChangeKind::Put { create, version, value, lease } => (create, version, lease, value),
-        ChangeKind::Delete => (0, 0, 0, &[][..]),
-    };
-    let KeyRecord { main, sub, key, .. } = *record;
-    ForeignRecord { main, sub, create, version, lease, key, value, message }
 }
 
 /// Converts etcd's tables to etchd's replicated state, which is everything except the keys.

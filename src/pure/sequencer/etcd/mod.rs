@@ -5,7 +5,9 @@
 //! Always true: external bytes are validated before they are used, and errors say where the corruption is.
 //! Not here: files and connections, and etchd's own WAL and checkpoints.
 
+pub mod arriving;
 pub mod bolt;
+mod converter;
 pub mod import;
 pub mod membership;
 pub mod received;

@@ -29,6 +29,7 @@ pub struct SnapshotGenerator {
     /// All pairs from the first one on, for the second pass.
     pairs: SnapshotPairs,
     stage: SnapshotStage,
+    announces_records: bool,
 }
 
 enum SnapshotStage {
@@ -43,7 +44,13 @@ impl SnapshotGenerator {
         SnapshotGenerator {
             stage: SnapshotStage::Measure { pairs: pairs.clone(), plan: LayoutPlan::default() },
             pairs,
+            announces_records: false,
         }
+    }
+
+    /// Like [`SnapshotGenerator::new`], but another etchd can convert the records [while they arrive](super::arriving).
+    pub fn for_peer(view: &View) -> SnapshotGenerator {
+        SnapshotGenerator { announces_records: true, ..SnapshotGenerator::new(view) }
     }
 
     /// The compact revision of the snapshot. The caller must pin it, so that cleaning keeps all history from there
@@ -75,6 +82,11 @@ impl SnapshotGenerator {
                 SliceStep::Done(NextPair::Pair(key, value)) => {
                     plan.pair(key.as_ref().len(), value.as_ref().len())
                 }
+                SliceStep::Done(NextPair::EndOfBucket(name @ "key")) if self.announces_records => plan
+                    .end_announced_bucket(
+                        name.as_bytes(),
+                        [pairs.records.compact_revision(), pairs.records.revision()],
+                    ),
                 SliceStep::Done(NextPair::EndOfBucket(name)) => plan.end_bucket(name.as_bytes()),
                 SliceStep::Done(NextPair::End) => break,
             }

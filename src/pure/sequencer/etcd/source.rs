@@ -11,7 +11,7 @@ use std::fmt;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 
-use super::bolt::{BoltDatabase, BucketPairs, TransactionId};
+use super::bolt::{BoltDatabase, BoltError, BucketPairs, OtherPages, TransactionId};
 use super::membership::EtcdMembership;
 use super::schema::{self, EtcdTables};
 use super::snap::{RaftSnapshot, has_v2_keys};
@@ -158,7 +158,19 @@ impl<'a> EtcdSource<'a> {
     /// # Errors
     /// The database is corrupt.
     pub fn from_database(database: &'a [u8]) -> Result<EtcdSource<'a>, SourceError> {
-        let database = BoltDatabase::open(database).map_err(schema::SchemaError::Bolt)?;
+        EtcdSource::from_opened(BoltDatabase::open(database))
+    }
+
+    /// Reads what is left of a database whose records were converted while it arrived.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn from_other_pages(pages: &'a OtherPages) -> Result<EtcdSource<'a>, SourceError> {
+        EtcdSource::from_opened(pages.open())
+    }
+
+    fn from_opened(database: Result<BoltDatabase<'a>, BoltError>) -> Result<EtcdSource<'a>, SourceError> {
+        let database = database.map_err(schema::SchemaError::Bolt)?;
         let (tables, records) = schema::read(&database)?;
         let (applied, transaction_id) = ((tables.term, tables.consistent_index), database.transaction_id());
         Ok(EtcdSource {

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::core::SharedNodeState;
+use super::early_hashes::{EarlyHashes, PeerHash};
 use super::fatal_error::FatalError;
 use super::hashes::{HashRequester, KeySpaceHasher};
 use super::messages::QueryOrigin;
@@ -30,6 +31,7 @@ const ALARM_DOUBLINGS_MAX: u32 = 8;
 #[derive(Default)]
 pub(super) struct CorruptionChecker {
     running: Option<RunningComparison>,
+    pub(super) early: EarlyHashes,
     /// True if the data with which this member started matches its peers'.
     is_start_same: bool,
     present_at: Option<Monotonic>,
@@ -60,9 +62,6 @@ struct RunningComparison {
     /// may return either. Data that was compacted further can't be compared at all.
     is_vague: bool,
 }
-
-/// The current revision and the hash of another member.
-type PeerHash = (Revision, HistoryHash);
 
 impl RunningComparison {
     /// This member's hash. Panics if it has not been computed yet.
@@ -159,7 +158,7 @@ impl CorruptionChecker {
     }
 
     /// Starts a comparison. For `Compactions` the local hashes are already known. Otherwise this first requests the
-    /// local hash of the current revision, or during a bisection that of the middle of the range.
+    /// local hash: usually of the current revision, but in a repair of the snapshot's, and in a bisection of the middle.
     fn begin(&mut self, core: &mut SharedNodeState, hashes: &mut KeySpaceHasher, what: ComparedData) {
         let taken = hashes.compaction_hashes().iter().filter(|hash| hash.revision > self.same_at);
         let earlier = taken.filter(|_| what == ComparedData::Compactions).copied().collect();
@@ -171,7 +170,7 @@ impl CorruptionChecker {
             (ComparedData::Alarm, Some(search)) => {
                 hashes.request_hash(HashRequester::Comparison, search.start.midpoint(search.end))
             }
-            _ => hashes.request_hash(HashRequester::Comparison, 0),
+            _ => hashes.request_hash(HashRequester::Comparison, self.early.revision_to_hash(core)),
         }
     }
 
@@ -188,15 +187,18 @@ impl CorruptionChecker {
         }
     }
 
-    /// Sends a HashKV query for `own.revision` to all other members, to compare their hashes with `own`.
+    /// Sends a HashKV query for `own.revision` to all other members, to compare their hashes with `own`, unless they
+    /// have all returned it already.
     pub(super) fn compare(&mut self, core: &mut SharedNodeState, own: HistoryHash) {
-        let awaited =
-            core.query_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
+        let known = self.early.take_if_all_equal(core, own);
+        let query = PeerQuery::HashKv { revision: own.revision };
+        let awaited = if known.is_some() { 0 } else { core.query_others(QueryOrigin::Comparison, &query) };
+
         let running = self.running();
         running.own = Some(own);
         running.awaited = awaited;
         running.count += 1;
-        running.responses.clear();
+        running.responses = known.unwrap_or_default();
         if awaited == 0 {
             self.evaluate(core);
         }

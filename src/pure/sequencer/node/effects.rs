@@ -15,7 +15,7 @@ use etchd_state::checkpoint::RestoredState;
 use etchd_state::lease::Lease;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::types::LogIndex;
+use etchd_stdx::types::{LogIndex, Revision};
 use etchd_store::files::{FileJob, JobToken, StoredFile};
 use etchd_store::mvcc::RetiredMemory;
 
@@ -48,6 +48,8 @@ pub enum NodeEvent {
         /// True if the member has received it.
         has_arrived: bool,
     },
+    /// A snapshot of this revision has begun to arrive.
+    SnapshotArriving(Revision),
     /// The leader's snapshot, which ends with this entry, could not be stored, possibly for lack of disk space or
     /// memory.
     SnapshotRejected(LogIndex),

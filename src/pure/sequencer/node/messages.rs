@@ -11,7 +11,7 @@ use etchd_consensus::raft::{ConfChange, MemberId};
 use etchd_state::api::rpcs::RequestPriority;
 use etchd_state::api::status::{self, Status};
 use etchd_state::apply::ApplyOutcome;
-use etchd_stdx::types::LeaseId;
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// Identifies a request. The shard creates the ticket and gets it back with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,6 +31,8 @@ pub enum QueryOrigin {
     Version,
     /// The comparison of the members' data.
     Comparison,
+    /// The request for the hashes of this revision, which a repair will compare once its snapshot is installed.
+    EarlyComparison(Revision),
     /// A shadow's comparison of hashes.
     Shadow,
     /// A shadow's comparison of member lists.

@@ -23,6 +23,7 @@ mod core;
 mod corruption;
 mod counters;
 mod data_age;
+mod early_hashes;
 mod effects;
 mod fatal_error;
 mod foreign_leader;
@@ -499,6 +500,9 @@ impl SequencerNode {
                 self.corruption.handle_hash(core, &mut self.read_index, member, response.ok().as_ref());
                 self.publish_attributes_if_at(StartupSequence::DataCompared);
             }
+            NodeEvent::Responded { requester: QueryOrigin::EarlyComparison(revision), member, response } => {
+                self.corruption.early.handle_hash(revision, member, response.ok().as_ref());
+            }
             NodeEvent::Responded { requester: QueryOrigin::Shadow, member, response } => {
                 let shadow = self.shadow.as_mut().expect("it has asked");
                 shadow.handle_hash(core, member, response.ok().as_ref());
@@ -546,6 +550,7 @@ impl SequencerNode {
             NodeEvent::SnapshotSent { member, has_arrived } => {
                 core.raft.handle_snapshot_sent(member, has_arrived)
             }
+            NodeEvent::SnapshotArriving(revision) => self.corruption.early.request(core, revision),
             NodeEvent::SnapshotRejected(index) => self.storage.rejected_snapshot = index,
             NodeEvent::WalReplaced(writer) => self.installer.wal_replaced(core, &mut self.storage, *writer),
             NodeEvent::SnapshotLoaded(state) => self.installer.loaded(core, &mut self.storage, state),

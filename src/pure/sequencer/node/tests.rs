@@ -32,6 +32,7 @@ mod majority;
 mod memory;
 mod policies;
 mod rejections;
+mod repairs;
 mod reports;
 mod round_trips;
 mod shadow;
@@ -59,7 +60,7 @@ struct NodeFixture {
     reports: Vec<NodeReport>,
     /// The responses to other members.
     responses: Vec<PeerResponse>,
-    /// The members that a shadow has queried for a hash, with the revision.
+    /// The members that were queried for a hash, with the revision.
     requested: Vec<(u64, Revision)>,
     /// The members to which keepalives were forwarded.
     renewed_at: Vec<u64>,
@@ -216,11 +217,7 @@ impl NodeFixture {
                 NodeEffect::Query { member, query: PeerQuery::RenewLease(_), .. } => {
                     self.renewed_at.push(member.0)
                 }
-                NodeEffect::Query {
-                    member,
-                    requester: QueryOrigin::Shadow,
-                    query: PeerQuery::HashKv { revision },
-                } => {
+                NodeEffect::Query { member, query: PeerQuery::HashKv { revision }, .. } => {
                     self.requested.push((member.0, revision));
                 }
                 // The other members do not respond.

@@ -34,7 +34,6 @@ impl SnapshotWalk {
     }
 
     /// The revision of the snapshot.
-    #[cfg(any(test, feature = "internals"))]
     pub fn revision(&self) -> Revision {
         self.revision
     }

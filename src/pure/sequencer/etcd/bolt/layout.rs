@@ -4,7 +4,7 @@
 //! not fit into it, and a branch is complete when the next child does not fit into it. The same code runs
 //! when a file is measured and when it is written, so that both agree.
 
-use super::{BUCKET_HEADER_BYTES, ELEMENT_BYTES, PAGE_BYTES, PAGE_HEADER_BYTES};
+use super::{AnnouncedBucket, BUCKET_HEADER_BYTES, ELEMENT_BYTES, PAGE_BYTES, PAGE_HEADER_BYTES};
 
 /// The minimum number of children per branch, because bbolt panics when it merges a branch with a single child.
 const CHILDREN_MIN: usize = 2;
@@ -12,7 +12,7 @@ const CHILDREN_MIN: usize = 2;
 /// many pages, plus its last pair.
 const UNUSED_PARTS: usize = 16;
 /// The first two pages are meta pages.
-const META_PAGES: u64 = 2;
+pub(super) const META_PAGES: u64 = 2;
 
 /// What must be known about a file before its first byte is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +21,7 @@ pub struct FileLayout {
     pub(super) root: u64,
     /// The number of pages.
     pub(super) pages: u64,
+    pub(super) announced: Option<AnnouncedBucket>,
 }
 
 impl FileLayout {
@@ -233,11 +234,21 @@ pub struct LayoutPlan {
     packer: PagePacker<usize>,
     /// For each bucket, the lengths of its name and of its value in the root bucket.
     buckets: Vec<(usize, usize)>,
+    /// The first page of the current bucket, and its number of pairs.
+    first_page: u64,
+    pairs: u64,
+    announced: Option<AnnouncedBucket>,
 }
 
 impl Default for LayoutPlan {
     fn default() -> LayoutPlan {
-        LayoutPlan { packer: PagePacker::new(), buckets: Vec::new() }
+        LayoutPlan {
+            packer: PagePacker::new(),
+            buckets: Vec::new(),
+            first_page: META_PAGES,
+            pairs: 0,
+            announced: None,
+        }
     }
 }
 
@@ -246,12 +257,23 @@ impl LayoutPlan {
     pub fn pair(&mut self, key_bytes: usize, value_bytes: usize) {
         // Only the numbers of the pages matter here.
         drop(self.packer.add(|| key_bytes, key_bytes, value_bytes));
+        self.pairs += 1;
     }
 
     /// Ends the current bucket.
     pub fn end_bucket(&mut self, name: &[u8]) {
         let (root, _) = self.packer.end();
         self.buckets.push((name.len(), root.value_bytes()));
+        (self.first_page, self.pairs) = (self.packer.pages(), 0);
+    }
+
+    /// Ends the current bucket, and announces it with `notes` at the start of the file, unless it has no pages.
+    pub fn end_announced_bucket(&mut self, name: &[u8], notes: [i64; 2]) {
+        let (first_page, pairs) = (self.first_page, self.pairs);
+        self.end_bucket(name);
+
+        let pages = self.packer.pages() - first_page;
+        self.announced = (pages > 0).then_some(AnnouncedBucket { first_page, pages, pairs, notes });
     }
 
     /// Ends the file after its last bucket, and returns its layout.
@@ -260,6 +282,6 @@ impl LayoutPlan {
             self.pair(name_bytes, value_bytes);
         }
         let (root, _) = self.packer.end_without_inlining();
-        FileLayout { root, pages: self.packer.pages() }
+        FileLayout { root, pages: self.packer.pages(), announced: self.announced }
     }
 }

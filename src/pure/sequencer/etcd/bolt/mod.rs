@@ -1,7 +1,7 @@
 //! The file format of bbolt: each bucket is a tree of pages that contain key-value pairs.
 //!
-//! Owns: the format, for reading a whole file and for writing a new one from front to back. A writer needs
-//! all pairs in order, and twice.
+//! Owns: the format, for reading a file and for writing a new one from front to back. A writer needs all pairs in
+//! order, and twice. One bucket of such a file can be read while the file arrives (`stream`).
 //! Always true: a reader checks each page and each element before it uses them, and reading always ends. A
 //! writer knows all page numbers before its first byte, and however much it writes, it keeps only one leaf
 //! and one branch per level in memory.
@@ -20,6 +20,7 @@
 mod defragmented;
 mod layout;
 mod read;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -29,6 +30,7 @@ pub use layout::{FileLayout, LayoutPlan};
 pub use read::{
     BoltDatabase, BoltError, BoltPair, BucketPairs, PageError, TransactionId, declared_database_bytes,
 };
+pub use stream::{AnnouncedBucket, BucketStream, OtherPages};
 pub use write::BoltWriter;
 
 /// The page size that we write. Files with other page sizes can be read, too.

@@ -23,6 +23,8 @@ pub enum BoltError {
         /// Bytes that the file has.
         found: u64,
     },
+    /// The file differs from what its first page announces.
+    NotAsAnnounced,
     /// A page on the path to the pairs is corrupt.
     Page {
         /// The number of the page.
@@ -64,6 +66,7 @@ impl fmt::Display for BoltError {
             BoltError::CutShort { expected, found } => {
                 write!(f, "truncated: its pages need {expected} bytes, but the file has {found}")
             }
+            BoltError::NotAsAnnounced => write!(f, "its contents differ from what its first page announces"),
             BoltError::Page { page, error } => write!(f, "page {page} {error}"),
         }
     }
@@ -96,7 +99,12 @@ pub struct BoltDatabase<'a> {
     pages: u64,
     root: u64,
     transaction_id: TransactionId,
+    /// The first of the pages that `bytes` lacks, and their number. The bucket that they form reads as empty.
+    omitted: (u64, u64),
 }
+
+/// The header of a leaf without elements.
+const EMPTY_LEAF: [u8; PAGE_HEADER_BYTES] = [0, 0, 0, 0, 0, 0, 0, 0, LEAF as u8, 0, 0, 0, 0, 0, 0, 0];
 
 /// Identifies a state of a database. Each transaction writes a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +128,11 @@ impl<'a> BoltDatabase<'a> {
     /// # Errors
     /// Both meta pages are corrupt, or the file is shorter than its pages.
     pub fn open(bytes: &'a [u8]) -> Result<BoltDatabase<'a>, BoltError> {
+        BoltDatabase::open_without(bytes, (0, 0))
+    }
+
+    /// Opens a file from which the `omitted` pages were cut out.
+    pub(super) fn open_without(bytes: &'a [u8], omitted: (u64, u64)) -> Result<BoltDatabase<'a>, BoltError> {
         let first = MetaPage::at(bytes, 0);
         // The second meta page follows the first one, but only an intact meta page says how long a page is.
         let sizes = match first {
@@ -139,12 +152,13 @@ impl<'a> BoltDatabase<'a> {
             (Ok(meta), _) | (Err(_), Ok(meta)) => meta,
             (Err(BoltError::NotBolt), Err(error)) | (Err(error), Err(_)) => return Err(error),
         };
-        let (expected, found) = (meta.pages.saturating_mul(meta.page_bytes), bytes.len() as u64);
+        let (expected, found) =
+            (meta.pages.saturating_sub(omitted.1).saturating_mul(meta.page_bytes), bytes.len() as u64);
         if expected > found {
             return Err(BoltError::CutShort { expected, found });
         }
         let MetaPage { page_bytes, root, pages, transaction_id } = meta;
-        Ok(BoltDatabase { bytes, page_bytes, pages, root, transaction_id })
+        Ok(BoltDatabase { bytes, page_bytes, pages, root, transaction_id, omitted })
     }
 
     /// Identifies the state of the database.
@@ -188,18 +202,39 @@ impl<'a> BoltDatabase<'a> {
         if id < 2 || id >= self.pages {
             return Err(error(PageError::Outside));
         }
-        // `open` has checked that all pages are within the file.
-        let from = (id * self.page_bytes) as usize;
-        let (number, overflow) = (u64_at(self.bytes, from), u32_at(self.bytes, from + 12));
-        if number != id {
-            return Err(error(PageError::Number(number)));
-        }
-        let end = id + 1 + u64::from(overflow);
-        if end > self.pages {
-            return Err(error(PageError::Outside));
-        }
-        TreePage::new(id, &self.bytes[from..(end * self.page_bytes) as usize])
+        let place = match id.checked_sub(self.omitted.0) {
+            None => id,
+            Some(behind) if behind < self.omitted.1 => return TreePage::new(id, &EMPTY_LEAF),
+            Some(_) => id - self.omitted.1,
+        };
+
+        let rest = self.bytes.get((place * self.page_bytes) as usize..).unwrap_or_default();
+        let pages = page_count(id, rest.first_chunk().ok_or(error(PageError::Outside))?, self.pages)?;
+        TreePage::new(id, rest.get(..(pages * self.page_bytes) as usize).ok_or(error(PageError::Outside))?)
     }
+}
+
+/// The length in pages of page `id`, which has this header and has to end before page `end`.
+pub(super) fn page_count(id: u64, header: &[u8; PAGE_HEADER_BYTES], end: u64) -> Result<u64, BoltError> {
+    let (number, pages) = (u64_at(header, 0), 1 + u64::from(u32_at(header, 12)));
+    match number == id {
+        true if id + pages <= end => Ok(pages),
+        true => Err(BoltError::Page { page: id, error: PageError::Outside }),
+        false => Err(BoltError::Page { page: id, error: PageError::Number(number) }),
+    }
+}
+
+/// The pairs of page `id`, in stored order. A branch has none.
+pub(super) fn pairs_of_page(
+    id: u64,
+    bytes: &[u8],
+) -> Result<impl Iterator<Item = Result<BoltPair<'_>, BoltError>>, BoltError> {
+    let mut cursor = PageCursor::new(TreePage::new(id, bytes)?);
+    let count = if cursor.page.is_leaf { cursor.page.count } else { 0 };
+    Ok((0..count).map(move |number| match cursor.field(0) & BUCKET {
+        0 => cursor.read_element().map(|[key, value]| (key, value)),
+        _ => Err(BoltError::Page { page: id, error: PageError::Bucket(number) }),
+    }))
 }
 
 /// The contents of a meta page.

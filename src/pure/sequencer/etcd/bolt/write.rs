@@ -279,6 +279,9 @@ fn meta_page(layout: &FileLayout, number: u64) -> Vec<u8> {
     }
     let sum = checksum(&page[PAGE_HEADER_BYTES..]);
     page.extend_from_slice(&sum.to_le_bytes());
+    if let (0, Some(announced)) = (number, layout.announced) {
+        announced.append_to(&mut page);
+    }
     page.resize(PAGE_BYTES, 0);
     page
 }
