@@ -1,5 +1,6 @@
 //! The flags in which the members of a cluster may differ. The plan itself has those that all of them share.
 
+use super::corruption::CorruptionTarget;
 use super::plan::RunPlan;
 use super::{SECOND, TestedFeature};
 use crate::history::SimTime;
@@ -72,7 +73,9 @@ impl MachineFlags {
             keeps_version: prng.chance(1, 8),
             catch_up_entries: if prng.chance(1, 4) { 1 + prng.below(50) } else { CATCH_UP_ENTRIES },
             checkpoint_entries: if prng.chance(1, 4) { 20 + prng.below(200) } else { u64::MAX },
-            retention: prng.chance(1, 6).then(|| (1 + prng.below(4)) * plan.election),
+            // A compaction can remove a difference between the members' values, or make it inconclusive.
+            retention: (prng.chance(1, 6).then(|| (1 + prng.below(4)) * plan.election))
+                .filter(|_| !matches!(plan.corrupts, Some(CorruptionTarget::Values(_)))),
             quota_bytes: prng.chance(1, 20).then(|| 10_000 + prng.below(100_000)),
             disarms: prng.chance(1, 2),
             link_timeout: if prng.chance(1, 6) { 8 * SECOND } else { MachineFlags::DEFAULT.link_timeout },

@@ -77,12 +77,13 @@ impl World {
         self.begin_process_death(member, ProcessDeath::PowerCut);
     }
 
-    /// True if a quorum of the other members has applied everything that this member may have acknowledged, and also an
-    /// entry of the last term in which it may have voted.
+    /// True if a quorum of the other members has applied and written everything that this member may have acknowledged,
+    /// and also an entry of the last term in which it may have voted.
     pub(super) fn can_lose_data_safely(&self, member: usize) -> bool {
         let (term, last) = self.machines[member].known;
         let others = self.machines.iter().enumerate().filter(|(other, _)| *other != member);
-        let mut applied: Vec<u64> = others.map(|(_, machine)| machine.applied).collect();
+        let mut applied: Vec<u64> =
+            others.map(|(_, machine)| machine.applied.min(machine.on_disk.1)).collect();
         applied.sort_unstable_by(|one, other| other.cmp(one));
         let common = applied[self.plan.members / 2];
         let committed = self.truth.statuses.iter().rev().flat_map(|status| &status.committed);

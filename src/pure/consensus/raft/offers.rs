@@ -142,8 +142,11 @@ impl Raft {
             return;
         }
 
-        let own =
-            if self.has_bug(|bugs| bugs.commits_offer_alone) { self.last_index() } else { self.acceptable_to() };
+        let own = if self.has_bug(|bugs| bugs.commits_offer_alone) {
+            self.last_index()
+        } else {
+            self.acceptable_to()
+        };
         let term = self.engine.term;
         if self.engine.raft_log.maybe_commit(self.offers.received.min(own).0, term) {
             self.shortcuts.offered_commits += 1;
