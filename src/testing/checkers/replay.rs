@@ -174,7 +174,7 @@ fn find_writer(
     if let Some(number) = best_writer(history, model, response, published, &candidates) {
         return RevisionOrigin::Call(number);
     }
-    ended_lease(truth, model, published).map_or(RevisionOrigin::Unexplained, RevisionOrigin::Expiry)
+    ended_lease(history, truth, model, published).map_or(RevisionOrigin::Unexplained, RevisionOrigin::Expiry)
 }
 
 /// Finds a call that reported this revision and has exactly its changes, even if the rest of its response is
@@ -276,14 +276,27 @@ fn best_writer(
 }
 
 /// Finds the lease whose expiry explains a revision.
-fn ended_lease(truth: &GroundTruth, model: &KvModel, published: &PublishedRevision) -> Option<LeaseId> {
+fn ended_lease(
+    history: &History,
+    truth: &GroundTruth,
+    model: &KvModel,
+    published: &PublishedRevision,
+) -> Option<LeaseId> {
     let revision = model.revision();
     let first = published.changes.first().filter(|change| change.is_delete)?;
     let lease = model.get(&first.kv.key, revision)?.lease;
     let gone = truth.leases.iter().any(|life| life.id == lease && life.gone == Some(published.at));
+    // No view shows the end of a lease if the same batch of entries grants its id again.
+    let is_granted_again = history.calls.iter().any(|call| {
+        matches!(&call.request, RecordedRequest::Grant(grant) if grant.id == lease)
+            && call.invoked <= published.at
+            && (call.outcome == CallOutcome::Unknown || call.revision() > Some(revision))
+            && truth.leases.iter().any(|life| life.id == lease && life.from < call.invoked)
+    });
+
     let keys: Vec<_> = published.changes.iter().filter(|c| c.is_delete).map(|c| c.kv.key.clone()).collect();
     let all = keys.len() == published.changes.len() && keys == model.attached(lease, revision);
-    (lease != 0 && gone && all).then_some(lease)
+    (lease != 0 && (gone || is_granted_again) && all).then_some(lease)
 }
 
 /// Compares the responses that carry the model's current revision with the model's own. Only the revision's `writer`
