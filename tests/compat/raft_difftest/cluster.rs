@@ -418,6 +418,8 @@ fn mutate(letter: &mut Letter, prng: &mut Prng) {
         match field {
             0 => change(&mut message.term.0),
             1 => change(&mut message.log_term.0),
+            // A heartbeat with an index is an offer, which is never sent to etcd.
+            2 if message.kind == MessageKind::Heartbeat => {}
             2 => change(&mut message.index.0),
             3 => change(&mut message.commit.0),
             4 => change(&mut message.reject_hint.0),
