@@ -124,6 +124,11 @@ impl World {
             let may_be_full = self.counts.no_space > 0 || self.plan.limits.is_some();
             return may_be_full || has_lost_member || self.plan.operation == TestedFeature::LearnersServe;
         }
+        // On a full disk, a member aborts unread responses that keep deleted files open.
+        if end.cause == StreamEndCause::Reset && self.counts.no_space > 0 && self.plan.memory_budget.is_some()
+        {
+            return true;
+        }
         if is(&status::NOT_SUPPORTED_FOR_LEARNER) {
             return true;
         }
